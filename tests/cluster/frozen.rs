@@ -239,13 +239,13 @@ fn a_frozen_voter_that_has_missed_an_election_stays_ready() {
         cluster.caught_up().await;
         disk.freeze();
         cluster.make_leader("n2").await;
-        let probe = async || cluster.get("n3", "/readyz").await.unwrap().body;
-        wait_until("the answer of an agent", SOON, probe, |body| {
+        let readiness = async || cluster.get("n3", "/readyz").await.unwrap().body;
+        wait_until("the answer of an agent", SOON, readiness, |body| {
             body.starts_with("ok: n3 holds session")
         })
         .await;
         disk.thaw();
-        wait_until("the answer of a voter", SOON, probe, |body| {
+        wait_until("the answer of a voter", SOON, readiness, |body| {
             body.starts_with("ok: n2 leads")
         })
         .await;

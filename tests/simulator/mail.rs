@@ -13,8 +13,8 @@ use crate::ground_truth::GroundTruth;
 use crate::keys;
 use crate::surroundings::violate;
 
-/// From this version of the rules on, an accused message goes only to a node that has answered a probe.
-const HAS_PROBES: u32 = 7;
+/// From this version of the rules on, an accused message goes only to a node that has answered a node check.
+const HAS_NODE_CHECKS: u32 = 7;
 
 /// What the states of a run have shown about the mailbox of the basic trees.
 #[derive(Default)]
@@ -23,8 +23,8 @@ pub struct MailHistory {
     numbers: BTreeMap<String, u64>,
     /// The sessions that a message was delivered to, by its number.
     holders: BTreeMap<u64, BTreeSet<SessionId>>,
-    /// The sessions of the last state, if that had rules without probes.
-    without_probes: BTreeSet<SessionId>,
+    /// The sessions of the last state, if that had rules without node checks.
+    without_node_checks: BTreeSet<SessionId>,
 }
 
 impl MailHistory {
@@ -75,15 +75,15 @@ impl MailHistory {
         }
     }
 
-    /// Without a probe, a message can go from a lost session to one that ends in the same step. No state shows that.
+    /// Without a node check, a message can go from a lost session to one that ends in the same step. No state shows that.
     fn note_unseen_holders(&mut self, cluster: &Cluster) {
         let current: BTreeSet<SessionId> = cluster.nodes.values().filter_map(|node| node.current).collect();
-        let ended = &self.without_probes - &current;
+        let ended = &self.without_node_checks - &current;
         self.holders
             .values_mut()
             .filter(|all| !all.is_disjoint(&ended))
             .for_each(|all| all.extend(&ended));
-        self.without_probes = if cluster.head.rules < HAS_PROBES {
+        self.without_node_checks = if cluster.head.rules < HAS_NODE_CHECKS {
             current
         } else {
             BTreeSet::new()

@@ -13,9 +13,9 @@ use pando_rules_harness::rules::load::{Load, pool};
 use pando_rules_harness::rules::on_demand::{despawn, spawn};
 use pando_rules_harness::rules::sizes::{CONSTANT, Case, LINEAR, dead_letters, running, wide, workers, workers_with};
 use pando_rules_harness::rules::specs::{path, permanent, process, tree, written};
+use pando_supervision::instrumentation::visits;
 use pando_supervision::mail::report::{self, Page};
 use pando_supervision::parts::{from_parts, parts};
-use pando_supervision::probes::visits;
 use pando_supervision::{Command, EndProof, RULES};
 
 fn work_of(deed: impl FnOnce()) -> u64 {

@@ -10,7 +10,7 @@ use pando_protocol::spec::{ChildSpec, Strategy};
 use pando_rules_harness::rules::specs::{nested, path, permanent, process, tree};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::cluster::Cluster;
-use pando_supervision::probes::visits;
+use pando_supervision::instrumentation::visits;
 use pando_supervision::{Command, Stamp, apply, report};
 
 /// A group of so many on n1, which is drained, and n2 with no room for all of it.

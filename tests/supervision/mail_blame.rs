@@ -10,8 +10,8 @@ use pando_protocol::view::Verdict;
 use pando_rules_harness::mail::sim::{PoolSettings, at};
 use pando_rules_harness::mail::story::Story;
 use pando_rules_harness::rules::specs::{budget, ms, path};
+use pando_supervision::instrumentation::visits;
 use pando_supervision::mail::{Payer, deliveries};
-use pando_supervision::probes::visits;
 use pando_supervision::{EventKind, report};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -15,9 +15,9 @@ use pando_rules_harness::mail::sim::{asker, at};
 use pando_rules_harness::mail::story::Story;
 use pando_rules_harness::rules::specs::{ms, path};
 use pando_supervision::desired::desired;
+use pando_supervision::instrumentation::with_sweeps_of;
 use pando_supervision::mail::report;
 use pando_supervision::parts::Part;
-use pando_supervision::probes::with_sweeps_of;
 use pando_supervision::{Cluster, Command, EventKind, Stamp, apply};
 
 fn of(payload: Vec<u8>) -> Change {

@@ -6,7 +6,7 @@ use pando_protocol::spec::Strategy;
 use pando_rules_harness::rules::specs::{process, tree};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::cluster::Cluster;
-use pando_supervision::probes::visits;
+use pando_supervision::instrumentation::visits;
 use pando_supervision::state::deferred::TeardownKind;
 use pando_supervision::{Command, EndProof, RULES, Stamp, apply, next_deadline};
 

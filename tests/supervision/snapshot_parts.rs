@@ -130,7 +130,7 @@ fn node(deliveries: u32) -> Node {
         incarnation: Incarnation(u64::MAX),
         began: u64::MAX,
         at: Duration::MAX,
-        is_probe: false,
+        is_node_check: false,
     };
     let session = Session {
         nonce: u64::MAX,

@@ -175,7 +175,7 @@ pub fn compare(golden: &mut Golden) {
             })),
         ),
         line(72, |of: mail::WorkerRun| of.has_handled, true),
-        line(73, |of: mail::Delivery| of.is_probe, true),
+        line(73, |of: mail::Delivery| of.is_node_check, true),
         line(
             74,
             |of: Member| of.free_restarts,

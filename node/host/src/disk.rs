@@ -26,10 +26,10 @@ pub use self::reserve::Reserve;
 pub use self::space::{DiskSpace, Fullness};
 use crate::threads::DiskThreads;
 
-/// The pause between two probes. A node that writes nothing notices a frozen disk at most this late.
-const PROBE_EVERY: Duration = Duration::from_secs(2);
-/// The probe removes this file, which never exists. That writes nothing, but it waits if the file system is frozen.
-const PROBE_FILE: &str = ".probe";
+/// The pause between two inspections. A node that writes nothing notices a frozen disk at most this late.
+const INSPECT_EVERY: Duration = Duration::from_secs(2);
+/// The inspection removes this file, which never exists. That writes nothing, but it waits if the file system is frozen.
+const ABSENT_FILE: &str = ".probe";
 /// A disk whose operations take longer than this is of no use for an election.
 const WRITE_LIMIT: Duration = Duration::from_millis(600);
 /// A disk counts as full for this long after it has refused a write.
@@ -84,7 +84,7 @@ impl Disk {
         self.delays.slowness()
     }
 
-    /// The space on the disk at the last probe. It is `None` if the kernel did not report it.
+    /// The space on the disk at the last inspection. It is `None` if the kernel did not report it.
     pub fn space(&self) -> Option<DiskSpace> {
         self.findings().space
     }
@@ -100,7 +100,7 @@ impl Disk {
         }
     }
 
-    /// The error of the last probe, if the file system is read-only or has failed.
+    /// The error of the last inspection, if the file system is read-only or has failed.
     pub fn breakage(&self) -> Option<Errno> {
         self.findings().breakage
     }
@@ -186,9 +186,11 @@ impl Disk {
     }
 
     /// Measures the space on the disk. This waits while the file system is frozen.
-    pub async fn probe(&self) {
+    pub async fn inspect(&self) {
         let folder = self.folder.clone();
-        let (breakage, space) = self.run(move || (probe(&folder), DiskSpace::of_folder(&folder))).await;
+        let (breakage, space) = self
+            .run(move || (inspect(&folder), DiskSpace::of_folder(&folder)))
+            .await;
         self.findings().breakage = breakage;
         self.note_space(space);
     }
@@ -218,14 +220,14 @@ impl Disk {
     pub async fn can_write(&self) -> bool {
         !self.is_full()
             && self.hangs_for() < WRITE_LIMIT
-            && tokio::time::timeout(WRITE_LIMIT, self.probe()).await.is_ok()
+            && tokio::time::timeout(WRITE_LIMIT, self.inspect()).await.is_ok()
     }
 
     /// Keeps [`Self::space`] and [`Self::delay`] current, even if nothing else uses the disk. This never returns.
     pub async fn watch(self) {
         loop {
-            self.probe().await;
-            tokio::time::sleep(PROBE_EVERY).await;
+            self.inspect().await;
+            tokio::time::sleep(INSPECT_EVERY).await;
         }
     }
 }
@@ -237,8 +239,8 @@ pub fn breakage_of(error: &io::Error) -> Option<Errno> {
 
 /// Returns why the file system refuses writes, if it does. This writes nothing.
 #[expect(clippy::disallowed_methods, reason = "runs on the disk threads")]
-fn probe(folder: &Path) -> Option<Errno> {
-    if let Err(error) = std::fs::remove_file(folder.join(PROBE_FILE))
+fn inspect(folder: &Path) -> Option<Errno> {
+    if let Err(error) = std::fs::remove_file(folder.join(ABSENT_FILE))
         && let Some(breakage) = breakage_of(&error)
     {
         return Some(breakage);

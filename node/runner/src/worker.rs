@@ -199,10 +199,10 @@ impl WorkerTask {
                 Wakeup::Order(Some(WorkerOrder::Limits(limits))) => self.state.change(limits),
                 Wakeup::Order(Some(WorkerOrder::Begun)) => self.state.begun(Instant::now()),
                 Wakeup::Order(Some(WorkerOrder::Deliver(mut deliveries))) => {
-                    let probes = deliveries.extract_if(.., |hand| hand.is_probe());
-                    let answers: Vec<_> = probes
-                        .map(|probe| Settlement {
-                            hand: probe.number,
+                    let node_checks = deliveries.extract_if(.., |hand| hand.is_probe());
+                    let answers: Vec<_> = node_checks
+                        .map(|check| Settlement {
+                            hand: check.number,
                             word: Word::Untouched,
                         })
                         .collect();

@@ -48,7 +48,7 @@ impl Transition<'_> {
         self.apply_deferred_charges(); // Only older rules have any, and these charge no budget.
         self.update_index();
         self.judge_specs();
-        if cfg!(probes) {
+        if cfg!(instrumented) {
             assert!(
                 self.is_cache_true(),
                 "a colocated child has changed, and the cache was not told"

@@ -49,7 +49,7 @@ mod sweeps;
 mod upkeep;
 mod workers;
 
-pub use crate::probes::SWEPT_AT_ONCE;
+pub use crate::instrumentation::SWEPT_AT_ONCE;
 pub use crate::state::mailbox::*;
 pub use attempts::main_line;
 pub use cancelling::cancelled_deliveries;

@@ -239,9 +239,9 @@ pub const FLAT_WORKER_BACKOFF: RuleChange = RuleChange(RULES_7);
 /// Before, `mail/legacy` decided.
 pub const REVISED_MAIL_BLAME: RuleChange = RuleChange(RULES_7);
 
-/// A node must answer a probe before it gets a message that is suspected of killing nodes.
+/// A node must return an empty delivery before it gets a message that is suspected of killing nodes.
 /// Before, it got the message at once.
-pub const PROBE_BEFORE_TRIAL: RuleChange = RuleChange(RULES_7);
+pub const CHECK_NODE_BEFORE_TRIAL: RuleChange = RuleChange(RULES_7);
 
 /// A message may have an expiry, and a key whose state travels with it.
 /// Before, key and expiry were ordinary headers.

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use crate::Api;
 use crate::routing::forward::Forwarded;
 
-/// A result is reused for this long, so that any number of health probes costs little.
+/// A result is reused for this long, so that any number of health requests costs little.
 const REUSE: Duration = Duration::from_millis(300);
-/// The leader has this long to prove its leadership. Health probes usually wait for a second.
+/// The leader has this long to prove its leadership. Health requests usually wait for a second.
 const LIMIT: Duration = Duration::from_millis(900);
 /// The interval of checks if no caller asks. They keep the age of the view accurate when an outage begins unobserved.
 const UNASKED: Duration = Duration::from_secs(1);

@@ -130,7 +130,7 @@ impl Api {
 
     async fn prepare_handover(self: &Arc<Self>, force: bool) -> Result<UpgradeNotice, String> {
         self.move_workers_away().await?;
-        timeout(DISK_LIMIT, self.children.disk().probe())
+        timeout(DISK_LIMIT, self.children.disk().inspect())
             .await
             .map_err(|_| "its disk hangs: repair it, and try again")?;
         self.ensure_files_intact(FILES_LIMIT).await?;

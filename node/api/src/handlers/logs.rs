@@ -139,13 +139,13 @@ impl Api {
             recursive: request.options.recursive,
             ..LogReadOptions::default()
         };
-        let probe = LogRequest {
+        let question = LogRequest {
             path: path.clone(),
             tail: 1,
             follow: false,
             options,
         };
-        let mut collector = LogCollector::start(probe, self.log_nodes());
+        let mut collector = LogCollector::start(question, self.log_nodes());
         let mut notes = Vec::new();
         while let Some(items) = collector.next().await {
             for item in items {

@@ -30,8 +30,8 @@ pub(super) async fn introduce(peers: &Peers, name: &NodeName, address: &str) -> 
 
 /// Asks a node for its name and Raft id like [`introduce`], but tries only `address`, and no other known address of the
 /// node.
-pub(super) async fn probe(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
-    introduction(call(peers, Lane::Probe, name, address, Request::WhoAreYou).await?)
+pub(super) async fn identify(peers: &Peers, name: &NodeName, address: &str) -> io::Result<Introduction> {
+    introduction(call(peers, Lane::ExactAddress, name, address, Request::WhoAreYou).await?)
 }
 
 /// Asks a node that is about to be added to the Raft group for its name, Raft id and supported version.

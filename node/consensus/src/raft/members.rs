@@ -35,7 +35,7 @@ use tracing::{info, warn};
 
 use self::decisions::{MembershipView, Step, VoterReplacement, next_step, replacement};
 use super::bootstrap::Configured;
-use super::introductions::{introduce, introduce_new_member, probe, send_request};
+use super::introductions::{identify, introduce, introduce_new_member, send_request};
 use super::types::{LogId, RaftId, Types, Voter};
 use super::wire::{Introduction, Request};
 use super::{Raft, questions};
@@ -124,7 +124,7 @@ impl MembershipTask {
             self.finish().await;
             let mut now = self.membership_view().ok_or(NotChanged::NotLeader)?;
             if !matches!(change, MemberChange::Add { .. }) {
-                self.probe_members(&mut now).await;
+                self.identify_members(&mut now).await;
             }
             let is_late = Instant::now() >= deadline;
             let step = next_step(change, &now);
@@ -200,7 +200,7 @@ impl MembershipTask {
     /// Asks every other Raft member directly whether it is up and which version of the state machine's rules it knows,
     /// and records the answers in `now`. Raft's heartbeats are not enough, because a member that died a moment ago
     /// still counts as answering them.
-    async fn probe_members(&self, now: &mut MembershipView) {
+    async fn identify_members(&self, now: &mut MembershipView) {
         let mut asked = Vec::new();
         for (place, member) in now
             .members
@@ -232,7 +232,7 @@ impl MembershipTask {
             ));
         };
         let introduced = async {
-            probe(&self.peers, name, address).await?;
+            identify(&self.peers, name, address).await?;
             introduce_new_member(&self.peers, name, address).await
         };
         let introduced = introduced.await.map_err(|error| {
@@ -414,7 +414,7 @@ impl MembershipTask {
 
     async fn move_member(&self, member: &MemberRow, address: &str) -> Result<(), NotChanged> {
         let MemberRow { name, raft_id, .. } = member;
-        if !probe(&self.peers, name, address)
+        if !identify(&self.peers, name, address)
             .await
             .is_ok_and(|introduced| introduced.raft_id == *raft_id)
         {
@@ -423,7 +423,7 @@ impl MembershipTask {
         // Refuse the new address if the node also still runs at the old one, as happens if its data folder was copied.
         // A node advertises its address in each handshake. So if the original answers here, it advertises the old
         // address again, and `new_address` returns `None`.
-        if probe(&self.peers, name, &member.address).await.is_ok() && self.new_address(member).is_none() {
+        if identify(&self.peers, name, &member.address).await.is_ok() && self.new_address(member).is_none() {
             return Err(NotChanged::Refused(
                 "another process with its name runs at the stored address".into(),
             ));

@@ -262,18 +262,18 @@ impl Link {
     /// follower has. The leader can renew no lease until a majority has caught up with its log. On a slow link,
     /// resending one large entry could delay that for so long that leases expire.
     async fn without_known_entries(&self, mut request: AppendEntriesRequest<Types>) -> AppendEntriesRequest<Types> {
-        let Some(position) = entry_to_probe(&request.entries) else {
+        let Some(position) = entry_to_ask_about(&request.entries) else {
             return request;
         };
         let prev_log_id = Some(request.entries[position].log_id);
-        let probe = AppendEntriesRequest {
+        let question = AppendEntriesRequest {
             prev_log_id,
             entries: Vec::new(),
             ..request
         };
         // Drop the leading entries only if the follower confirms that it has them. After any other result, send the
         // whole append, so that openraft sees the follower's answer to it.
-        if let Ok(Ok(AppendAnswer::Matches(_))) = timeout(self.deadlines.silence, self.ask(&probe)).await {
+        if let Ok(Ok(AppendAnswer::Matches(_))) = timeout(self.deadlines.silence, self.ask(&question)).await {
             request.entries.drain(..=position);
             request.prev_log_id = prev_log_id;
         }
@@ -282,9 +282,9 @@ impl Link {
 
     /// Sends one empty append to test whether the follower has a certain entry. It uses a separate stream, because the
     /// follower ends a stream once it has reported a conflict on it.
-    async fn ask(&self, probe: &AppendEntriesRequest<Types>) -> io::Result<AppendAnswer> {
+    async fn ask(&self, question: &AppendEntriesRequest<Types>) -> io::Result<AppendAnswer> {
         let (mut writer, mut reader) = self.open(Channel::RaftAppend, self.deadlines.open).await?;
-        writer.send_unchanged(&encode(self.to, probe)?).await?;
+        writer.send_unchanged(&encode(self.to, question)?).await?;
         writer.finish();
         Ok(reader.expect::<AppendAnswer>().await?)
     }
@@ -319,7 +319,7 @@ impl Link {
 /// Picks the entry of a large append that the leader asks the follower about, to avoid resending what the follower has.
 /// It is the earliest entry after which at most [`SENT_UNASKED`] bytes remain, so little is left to send if the
 /// follower has it. Returns its position, or `None` if the whole append is within that size.
-fn entry_to_probe(entries: &[Entry]) -> Option<usize> {
+fn entry_to_ask_about(entries: &[Entry]) -> Option<usize> {
     let mut bytes = 0;
     entries.iter().rposition(|entry| {
         if let EntryPayload::Normal(batch) = &entry.payload {

@@ -62,7 +62,7 @@ pub struct HttpState {
     pub credentials: Credentials,
     /// The memory of this node.
     pub memory: Memory,
-    /// Scrapes and probes have a queue of their own, so that clients cannot crowd them out.
+    /// Scrapes and health requests have a queue of their own, so that clients cannot crowd them out.
     pub scrapes: ReadQueue,
     /// Whether `/metrics` needs the credentials of a viewer.
     pub private_metrics: bool,

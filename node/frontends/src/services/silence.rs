@@ -16,10 +16,10 @@ use super::sys::{self, TcpInfo};
 
 /// A connection survives an outage of about this length, or of a lease if that is longer.
 const OUTAGE_LIMIT: Duration = Duration::from_secs(30);
-/// The kernel probes an idle tunnel this often.
-const PROBE_EVERY: Duration = Duration::from_secs(5);
-/// A client outside the cluster may run on a battery, so it gets its first probe only after this time.
-const PROBE_CLIENT_AFTER: Duration = Duration::from_secs(30);
+/// The kernel sends a keepalive on an idle tunnel this often.
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
+/// A client outside the cluster may run on a battery, so it gets its first keepalive only after this time.
+const CLIENT_KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 /// A shorter connection costs no system call.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
@@ -28,15 +28,15 @@ impl Forwarder {
     /// The caller must keep the socket open meanwhile.
     pub(super) async fn until_silent(&self, socket: RawFd, node: Option<&NodeName>) {
         let losses = || node.and_then(|name| Some(self.routes.borrow().node(name)?.losses));
-        let first_probe = if node.is_some() {
-            PROBE_EVERY
+        let first_keepalive = if node.is_some() {
+            KEEPALIVE_EVERY
         } else {
-            PROBE_CLIENT_AFTER
+            CLIENT_KEEPALIVE_AFTER
         };
         let mut last_losses = losses();
         let mut silence = Silence::default();
         sleep(CHECK_EVERY).await;
-        _ = sys::keep_probing(socket, first_probe, PROBE_EVERY);
+        _ = sys::keep_alive(socket, first_keepalive, KEEPALIVE_EVERY);
         loop {
             let info = TcpInfo::of(socket);
             // A peer that has closed its end may be silent, and its last bytes must still reach a slow reader.
@@ -46,8 +46,8 @@ impl Forwarder {
             let new_losses = losses();
             silence.note(info.segments_in, info.unanswered(), new_losses != last_losses);
             last_losses = new_losses;
-            if silence.exceeds(first_probe + OUTAGE_LIMIT)
-                && silence.exceeds(first_probe + self.longest_lease() + PROBE_EVERY)
+            if silence.exceeds(first_keepalive + OUTAGE_LIMIT)
+                && silence.exceeds(first_keepalive + self.longest_lease() + KEEPALIVE_EVERY)
             {
                 return;
             }
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_is_rarely_asked_may_be_silent_and_may_miss_one_probe() {
+    fn a_peer_that_is_rarely_asked_may_be_silent_and_may_miss_one_keepalive() {
         let mut silence = Silence::default();
         assert!(stays_open(&mut silence, 120, 0));
         assert!(stays_open(&mut silence, 120, 1));

@@ -57,9 +57,9 @@ pub fn backlog(listener: BorrowedFd<'_>) -> u32 {
 }
 
 /// Sets the times of the keepalive probes. The kernel sends as many as it can, so that the caller decides when to give up.
-pub fn keep_probing(socket: RawFd, after: Duration, every: Duration) -> io::Result<()> {
-    const MOST_PROBES: libc::c_int = 127;
-    set_option(socket, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, MOST_PROBES)?;
+pub fn keep_alive(socket: RawFd, after: Duration, every: Duration) -> io::Result<()> {
+    const MOST_KEEPALIVES: libc::c_int = 127;
+    set_option(socket, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, MOST_KEEPALIVES)?;
     set_option(socket, libc::IPPROTO_TCP, libc::TCP_KEEPINTVL, every.as_secs() as _)?;
     set_option(socket, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, after.as_secs() as _)
 }

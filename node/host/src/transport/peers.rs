@@ -57,7 +57,7 @@ pub enum Lane {
     /// Logs and relayed reads, which a slow client may hold up, and the content of files.
     Bulk,
     /// Requests to one exact address. No other address of the node is tried.
-    Probe,
+    ExactAddress,
     /// The streams that this voter passes on for other nodes, except their beats.
     Forwarded,
     /// The speed tests of a slow leader. They get the priority of Raft, so that they do not wait behind clients.
@@ -71,7 +71,7 @@ impl Lane {
         Self::Session,
         Self::Call,
         Self::Bulk,
-        Self::Probe,
+        Self::ExactAddress,
         Self::Forwarded,
         Self::SpeedTest,
     ];
@@ -81,7 +81,7 @@ impl Lane {
             Self::Raft | Self::Forwarded | Self::SpeedTest => Purpose::Cluster,
             Self::Session => Purpose::Session,
             Self::Heartbeat => Purpose::Heartbeats,
-            Self::Call | Self::Probe => Purpose::Requests,
+            Self::Call | Self::ExactAddress => Purpose::Requests,
             Self::Bulk => Purpose::Bulk,
         }
     }
@@ -450,7 +450,7 @@ impl Peers {
                 }
             })
         };
-        let addresses = if lane == Lane::Probe {
+        let addresses = if lane == Lane::ExactAddress {
             vec![stored.to_owned()]
         } else {
             self.addresses(name, stored)

@@ -208,7 +208,7 @@ impl RunSources {
     /// Waits while the disk is frozen. A child that has never run here also waits while the disk is full.
     #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
     async fn admit(&self, path: &Path, folder: &str, spec: &ProcessSpec) {
-        self.disk.probe().await;
+        self.disk.inspect().await;
         // A child with a folder of its own may leave no trace here. If labels tie it to this node, it must start anyway.
         if spec.cwd.as_ref().is_some_and(|folder| folder.starts_with('/'))
             && (!spec.place.require.is_empty() || spec.place.node.is_some())
@@ -235,7 +235,7 @@ impl RunSources {
         if prepared.is_ok() {
             return prepared;
         }
-        self.disk.probe().await;
+        self.disk.inspect().await;
         let lacks_margin = || self.disk.space().is_some_and(|space| !space.has_margin(100));
         if !self.disk.is_full() && !lacks_margin() {
             return prepared;

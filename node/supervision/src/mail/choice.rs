@@ -11,7 +11,7 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, Path};
 
 use super::{Mailbox, Queues, Slowed, Suspicion, Worker, WorkerRun};
-use crate::probes::count_visit;
+use crate::instrumentation::count_visit;
 
 mod slowed;
 

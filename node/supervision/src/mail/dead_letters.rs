@@ -14,7 +14,7 @@ use super::sending::any_mailbox;
 use super::sweeps::CLOSED;
 use super::{DeadLetter, FailureRecord, Mailbox, Message, Payer, SenderId, State, Suspicion};
 use crate::command::EventKind;
-use crate::probes::count_visit;
+use crate::instrumentation::count_visit;
 use crate::state::text::quantity;
 use crate::versions::{LETTERS_NAME_LAST_ERROR, ROUGH_LETTER_COUNTS, SPARE_RECENT_REPLIES};
 

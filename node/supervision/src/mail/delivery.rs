@@ -8,7 +8,7 @@ use super::choice::{Choice, Company, choose};
 use super::context::Mail;
 use super::{Delivery, Mailbox, State, Worker, WorkerRun};
 use crate::state::cluster::Cluster;
-use crate::versions::{MARK_REDELIVERIES, MESSAGE_KEYS, PROBE_BEFORE_TRIAL};
+use crate::versions::{CHECK_NODE_BEFORE_TRIAL, MARK_REDELIVERIES, MESSAGE_KEYS};
 
 impl Mail<'_> {
     /// Delivers as many messages of a mailbox as possible. Returns `true` if it stopped early because one command may
@@ -61,9 +61,9 @@ impl Mail<'_> {
 
     fn give(&mut self, at: &Path, number: u64, worker: &Path, company: Company) -> Option<()> {
         let now = self.now();
-        let is_probe = self.needs_probe(at, number, worker);
+        let is_node_check = self.needs_node_check(at, number, worker);
         self.note_slow_delivery(at, number, worker);
-        self.record_delivery(at, number, worker, is_probe)?;
+        self.record_delivery(at, number, worker, is_node_check)?;
         let mailbox = self.mailbox(at);
         if company != Company::Any {
             let node = mailbox.worker(worker, |worker| {
@@ -97,7 +97,7 @@ impl Mail<'_> {
     }
 
     /// Records a delivery in the node's session, in the message and in the worker.
-    pub(super) fn record_delivery(&mut self, at: &Path, number: u64, worker: &Path, is_probe: bool) -> Option<()> {
+    pub(super) fn record_delivery(&mut self, at: &Path, number: u64, worker: &Path, is_node_check: bool) -> Option<()> {
         let began = self.wall;
         let now = self.now();
         let run = self
@@ -122,7 +122,7 @@ impl Mail<'_> {
             incarnation,
             began,
             at: now,
-            is_probe,
+            is_node_check,
         };
         session.deliveries.insert(delivery, held);
         let commit_time = self.cluster.head.commit_time;
@@ -160,7 +160,7 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
             message,
             worker,
             incarnation,
-            is_probe,
+            is_node_check,
             ..
         } = held;
         let Some(mailbox) = cluster.mailbox(mailbox) else {
@@ -211,9 +211,9 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
             headers,
             payload: known.content.payload.clone(),
         };
-        // If the node does not have a cancelled message yet, it gets a probe instead, which it returns at once.
-        let is_withheld = known.is_cancelled() && cluster.nodes[node].knows(PROBE_BEFORE_TRIAL);
-        found.push(if *is_probe || is_withheld {
+        // If the node does not have a cancelled message yet, it gets a node check instead, which it returns at once.
+        let is_withheld = known.is_cancelled() && cluster.nodes[node].knows(CHECK_NODE_BEFORE_TRIAL);
+        found.push(if *is_node_check || is_withheld {
             hand.into_probe()
         } else {
             hand

@@ -4,8 +4,8 @@
 //! suspected. Before a message can reach `max_node_losses`, it gets a *trial*: it runs alone on a node. Only the loss
 //! of that node makes it a dead letter, and only if no other node is lost with it.
 //!
-//! The next node may have died in the same outage. So a suspected message first goes there as a *probe*, an empty
-//! delivery that the node returns at once. The loss of a node that holds only the probe does not count.
+//! The next node may have died in the same outage. So a suspected message first goes there as a *node check*, an empty
+//! delivery that the node returns at once. The loss of a node that holds only the node check does not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::context::Mail;
 use super::{Delivery, Payer, State};
 use crate::state::intensity::pseudo_random;
 use crate::state::suspicion::LossWatch;
-use crate::versions::{DELAY_VERDICTS, PROBE_BEFORE_TRIAL};
+use crate::versions::{CHECK_NODE_BEFORE_TRIAL, DELAY_VERDICTS};
 
 /// If a node is lost, only the first `prefetch` messages of each worker, plus this many, are suspected of having killed
 /// it. The margin is needed because the worker may have finished some messages and moved on to later ones, and those
@@ -58,7 +58,7 @@ impl Mail<'_> {
             self.mailbox(at).worker(worker, |worker| {
                 worker.run.as_mut().map(|run| run.held.remove(delivery))
             });
-            if held.is_probe || self.is_cancelled(at, *number) {
+            if held.is_node_check || self.is_cancelled(at, *number) {
                 self.put_back(at, *number, false);
                 continue;
             }
@@ -135,14 +135,15 @@ impl Mail<'_> {
     }
 
     /// Whether this message must wait until the worker's node has shown that it is alive, by returning an empty
-    /// delivery (a probe). That is required for a message that is suspected of killing nodes, so that it is not blamed
-    /// for a node that was dead already. A node that is too old to answer gets no probe.
-    pub(super) fn needs_probe(&self, at: &Path, number: u64, worker: &Path) -> bool {
+    /// delivery (a node check). That is required for a message that is suspected of killing nodes, so that it is not blamed
+    /// for a node that was dead already. A node that is too old to answer gets no node check.
+    pub(super) fn needs_node_check(&self, at: &Path, number: u64, worker: &Path) -> bool {
         let failure_record = self
             .cluster
             .mailbox(at)
             .and_then(|mailbox| mailbox.messages.get(number)?.failure_record.as_ref());
-        if !self.cluster.follows(PROBE_BEFORE_TRIAL) || failure_record.is_none_or(|record| record.node_losses == 0) {
+        if !self.cluster.follows(CHECK_NODE_BEFORE_TRIAL) || failure_record.is_none_or(|record| record.node_losses == 0)
+        {
             return false;
         }
         let Some(node) = self
@@ -152,18 +153,18 @@ impl Mail<'_> {
         else {
             return false;
         };
-        node.knows(PROBE_BEFORE_TRIAL)
+        node.knows(CHECK_NODE_BEFORE_TRIAL)
     }
 
-    /// Delivers a message after the worker's node has proved that it is alive, by returning the empty delivery `probe`.
+    /// Delivers a message after the worker's node has proved that it is alive, by returning the empty delivery `check`.
     /// Returns `false` if the message can no longer be delivered.
-    pub(super) fn deliver_after_probe(&mut self, probe: &Delivery, delivery: u64) -> bool {
+    pub(super) fn deliver_after_check(&mut self, check: &Delivery, delivery: u64) -> bool {
         let Delivery {
             mailbox: at,
             message: number,
             worker,
             ..
-        } = probe;
+        } = check;
         let mailbox = self.mailbox(at);
         let is_open = !mailbox.paused && mailbox.closed.is_none() && mailbox.sweeps.is_empty();
         let message = &mailbox.messages[*number];

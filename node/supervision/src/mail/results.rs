@@ -51,7 +51,7 @@ impl Mail<'_> {
         let now = self.now();
         self.mail_changed(at);
         let is_cancelled = self.is_cancelled(at, *number);
-        if held.is_probe && !is_cancelled && word == Word::Untouched && self.deliver_after_probe(held, delivery) {
+        if held.is_node_check && !is_cancelled && word == Word::Untouched && self.deliver_after_check(held, delivery) {
             return;
         }
         self.end_trial(at, *number);
@@ -107,7 +107,7 @@ impl Mail<'_> {
             if let Some(run) = &mut worker.run {
                 run.held.remove(&delivery);
                 match word {
-                    _ if held.is_probe || is_cancelled => {}
+                    _ if held.is_node_check || is_cancelled => {}
                     Word::Untouched => run.pace = Pace::slow(now),
                     _ => run.pace.settle(now, commit_time),
                 }

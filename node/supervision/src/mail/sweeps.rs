@@ -17,7 +17,7 @@ use pando_protocol::mail::{DeathKind, Leftover};
 use super::context::Mail;
 use super::{Mailbox, Message, State};
 use crate::command::EventKind;
-use crate::probes::swept_at_once;
+use crate::instrumentation::swept_at_once;
 use crate::state::event_facts::EventFacts;
 use crate::state::mailbox::{Chore, Sweep};
 use crate::state::text::quantity;

@@ -9,7 +9,7 @@ use pando_protocol::mail::Readiness;
 use super::context::Mail;
 use super::crashes::QUIET_FOR;
 use super::{Doubts, Mailbox, Pace, Slowed, Worker, WorkerRun};
-use crate::probes::count_visit;
+use crate::instrumentation::count_visit;
 use crate::state::cluster::Run;
 use crate::state::event_facts::Recovery;
 use crate::versions::CHANGEABLE_PREFETCH;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pando_protocol::ids::{NodeName, Path, SessionId, TreeName};
 use pando_protocol::spec::{Enforcement, TreeSpec};
 
-use crate::probes::count_visit;
+use crate::instrumentation::count_visit;
 use crate::state::agenda::FollowUp;
 use crate::state::cluster::{
     Body, Cluster, Group, MAX_PATHS, Member, Node, Process, ProcessPhase, RunOutage, Session, Supervisor,

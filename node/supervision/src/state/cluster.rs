@@ -16,7 +16,7 @@ use pando_protocol::token::{TokenHash, TokenRow};
 use serde::{Deserialize, Serialize};
 
 use crate::command::ReportedLeadership;
-use crate::probes::count_visit;
+use crate::instrumentation::count_visit;
 use crate::state::deferred::SessionTeardown;
 use crate::state::dependency_waits::DependencyWaits;
 use crate::state::events::EventLog;

@@ -519,7 +519,7 @@ pub struct Delivery {
     /// Whether this is only an empty test delivery, which the node returns at once to show that it is alive. The real
     /// message follows. This keeps a message from being blamed for the loss of a node that was dead already.
     #[serde(default, with = "added::DeliveryIsProbe")]
-    pub is_probe: bool,
+    pub is_node_check: bool,
 }
 
 impl FailureRecord {

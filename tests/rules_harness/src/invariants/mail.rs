@@ -7,11 +7,11 @@ use imbl::OrdSet;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{DeathKind, Leftover, MAX_FAILURE};
 use pando_supervision::cluster::Cluster;
+use pando_supervision::instrumentation::swept_at_once;
 use pando_supervision::mail::{
     ATTEMPT_STDERR, ATTEMPTS_KEPT, Chore, DeadLetter, IDS_BYTES, IDS_KEPT, LIFE_KEPT, MAIL_REPLIES_KEPT, Mailbox,
     Message, Payer, Queues, Slowed, State, Suspicion, Worker, WorkerRun, id_weight,
 };
-use pando_supervision::probes::swept_at_once;
 
 use super::Broken;
 

@@ -9,8 +9,8 @@ use pando_protocol::session::Observation;
 use pando_protocol::spec::{Attempts, ExitAction, ExitMatch, ExitRule, MailboxSpec};
 use pando_supervision::EndProof;
 use pando_supervision::cluster::{DownReason, ProcessPhase};
+use pando_supervision::instrumentation::with_sweeps_of;
 use pando_supervision::mail::{Mailbox, Message};
-use pando_supervision::probes::with_sweeps_of;
 
 use super::machines::{Health, Kind};
 use super::model::MailboxModel;

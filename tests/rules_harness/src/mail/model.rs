@@ -75,7 +75,7 @@ struct Hand {
     number: u64,
     worker: Path,
     incarnation: Incarnation,
-    is_probe: bool,
+    is_node_check: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -295,7 +295,7 @@ fn hands(cluster: &Cluster, of: Option<&Path>) -> Vec<(u64, Hand)> {
                     number: *number,
                     worker,
                     incarnation,
-                    is_probe: held.is_probe,
+                    is_node_check: held.is_node_check,
                 },
             )
         };

@@ -91,7 +91,7 @@ pub fn held() -> Delivery {
         incarnation,
         began,
         at,
-        is_probe: false,
+        is_node_check: false,
     }
 }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use pando_protocol::ids::Path;
 
 use super::{Choice, Chooser, Company, had_it_last};
+use crate::instrumentation::count_visit;
 use crate::mail::{State, Worker};
-use crate::probes::count_visit;
 
 /// An idle worker that is well goes before a slowed one, but only for this long after the latter's last failure. In a
 /// quiet mailbox, a worker could otherwise never show that it has recovered.

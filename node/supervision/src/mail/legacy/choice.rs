@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path};
 
+use crate::instrumentation::count_visit;
 use crate::mail::choice::{Choice, Company, another, has_enough, is_stuck};
 use crate::mail::{FailureRecord, Mailbox, Message, Queues, State, Worker};
-use crate::probes::count_visit;
 
 /// Chooses the next delivery, if any is possible. `elsewhere` lists the nodes on which another mailbox is testing
 /// whether one of its messages kills nodes.
@@ -21,7 +21,7 @@ pub(in crate::mail) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>,
         Some(Trial::OnceEmpty(node)) => _ = closed.nodes.insert(node),
         None => {}
     }
-    if let Some(choice) = probe(mailbox, &closed) {
+    if let Some(choice) = for_crashing_worker(mailbox, &closed) {
         return Some(choice);
     }
     let (suspect, reserved) = alone(mailbox, &closed, now);
@@ -29,12 +29,12 @@ pub(in crate::mail) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>,
         return suspect;
     }
     closed.worker = reserved;
-    probe_failing(mailbox, &closed).or_else(|| usual(mailbox, &closed, now))
+    for_failing_worker(mailbox, &closed).or_else(|| usual(mailbox, &closed, now))
 }
 
 /// Chooses a message for a worker that is sick because it reported failure after failure. Such a worker pauses between
 /// messages, and gets none until the pause is over.
-fn probe_failing(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
+fn for_failing_worker(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
     mailbox.failing.iter().find_map(|path| {
         let worker = &mailbox.workers[path];
         // A worker that has crashed since its last success gets work only while a message waits that no worker has tried.
@@ -153,7 +153,7 @@ fn trial<'m>(
 }
 
 /// Chooses the newest untried message for an idle worker that is sick from crashes.
-fn probe(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
+fn for_crashing_worker(mailbox: &Mailbox, closed: &Closed<'_>) -> Option<Choice> {
     if mailbox.streaks.is_empty() {
         return None;
     }

@@ -11,7 +11,7 @@ use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::{Label, NodeAbilities};
 
 use super::Ticket;
-use crate::probes::count_visit;
+use crate::instrumentation::count_visit;
 use crate::state::cluster::{Cluster, Node};
 use crate::state::groups::{colocated_by, is_apart, processes_to_start};
 use crate::state::queries::{free, has_its_last_run, is_to_run};

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
-use crate::probes::count_visit;
+use crate::instrumentation::count_visit;
 use crate::state::cluster::{Cluster, Group};
 use crate::state::queries::{is_finished, is_settled};
 use crate::state::subtree::{name_below, within};

@@ -78,11 +78,13 @@ impl MailboxModel {
                 let next = hands(step.after, self.at.as_ref())
                     .into_iter()
                     .find(|(other, _)| *other == number);
-                match next.filter(|(_, next)| held.is_probe && !next.is_probe && next.incarnation == held.incarnation) {
+                match next.filter(|(_, next)| {
+                    held.is_node_check && !next.is_node_check && next.incarnation == held.incarnation
+                }) {
                     Some((_, next)) => self.entry(number).place = Place::Held(next),
                     None => self.put_back(number, None, now),
                 }
-                self.reach(if held.is_probe {
+                self.reach(if held.is_node_check {
                     "a node showed that it is alive"
                 } else {
                     "untouched"
@@ -315,12 +317,12 @@ impl MailboxModel {
             let Place::Held(hand) = entry.place.clone() else {
                 continue;
             };
-            if hand.is_probe {
+            if hand.is_node_check {
                 self.put_back(number, None, now);
                 self.reach("lost before its node showed that it is alive");
                 continue;
             }
-            let is_earlier = |other: &&Place| matches!(other, Place::Held(other) if other.worker == hand.worker && other.number < hand.number && !other.is_probe);
+            let is_earlier = |other: &&Place| matches!(other, Place::Held(other) if other.worker == hand.worker && other.number < hand.number && !other.is_node_check);
             let counts = holders.iter().filter(is_earlier).count() < reach;
             (entry.last, entry.accused, entry.returns) = (Some(hand.worker.clone()), true, 0);
             entry.losses += u32::from(counts);

@@ -46,7 +46,7 @@ impl MailboxModel {
             if run.is_none_or(|run| run.incarnation != hand.incarnation || run.stopping.is_some()) {
                 return Err(format!("{number} is handed to a run that is over or stops: {hand:?}"));
             }
-            if hand.is_probe != (entry.losses > 0) {
+            if hand.is_node_check != (entry.losses > 0) {
                 return Err(format!(
                     "exactly the accused need a sign of life first: {number} is {entry:?}, in {hand:?}"
                 ));

@@ -10,7 +10,7 @@ thread_local! {
 /// Counts one visit by the rules to a member, a worker, a dead letter or an entry of a queue.
 #[inline]
 pub(crate) fn count_visit() {
-    if cfg!(probes) {
+    if cfg!(instrumented) {
         VISITS.set(VISITS.get() + 1);
     }
 }
@@ -23,7 +23,7 @@ pub fn visits() -> u64 {
 /// The most messages that a bulk operation on a mailbox, such as a purge, handles in one log entry. A test can lower
 /// this for its thread with [`with_sweeps_of`].
 pub fn swept_at_once() -> usize {
-    if cfg!(probes) { SWEPT.get() } else { SWEPT_AT_ONCE }
+    if cfg!(instrumented) { SWEPT.get() } else { SWEPT_AT_ONCE }
 }
 
 /// Runs `body` while bulk operations on mailboxes, such as a purge, handle at most `messages` per log entry. A test
