@@ -517,17 +517,17 @@ impl Client {
             .map_err(|why| AttemptFailure::Unreachable(vec![("this machine".to_owned(), why)]))?;
         let mut race = JoinSet::new();
         let order = (0..all)
-            .map(|turn| (first + turn) % all)
+            .map(|offset| (first + offset) % all)
             .filter(|index| !asked.contains(index));
-        for (turn, index) in order.enumerate() {
+        for (position, index) in order.enumerate() {
             let socket = socket.clone();
             let endpoint = self.endpoints[index].clone();
             let name = name.clone();
-            let start = begun + STAGGER.saturating_mul(u32::try_from(turn).unwrap_or(u32::MAX));
+            let start = begun + STAGGER.saturating_mul(u32::try_from(position).unwrap_or(u32::MAX));
             race.spawn(async move {
                 // The first dial skips the sleep, because even a timer that has already expired takes a millisecond to
                 // fire.
-                if turn > 0 {
+                if position > 0 {
                     sleep_until(start.min(until)).await;
                     // Wait a moment longer. On a busy machine, the answer to an earlier dial may still lie unread in
                     // the socket, and would make this dial unnecessary.

@@ -193,7 +193,7 @@ async fn systemds_client_extends_the_start_and_the_stop_and_feeds_the_watchdog()
 #[tokio::test]
 async fn a_template_reloads_each_of_its_children() {
     let cluster = Cluster::start().await;
-    // The first reload makes the child `w` end before its turn.
+    // The first reload makes the child `w` end before its reload.
     let script = "trap 'touch done; echo reloaded' HUP; echo up
         until test $PANDO_PATH = /t/a/w -a -e done; do sleep 0.1; done";
     apply(&cluster, script, "max_children = 4").await;

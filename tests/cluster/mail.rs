@@ -234,11 +234,11 @@ async fn dead_letters_are_found_by_their_cause_worker_text_and_age() {
     cluster.apply(tree).await;
     cluster.whole("/t").await;
     // Each worker is alone with what it sets aside.
-    for (turn, payloads) in [["reject 1", "fail 2", "abort 3"], ["reject 4", "fail 5", "abort 6"]]
+    for (index, payloads) in [["reject 1", "fail 2", "abort 3"], ["reject 4", "fail 5", "abort 6"]]
         .iter()
         .enumerate()
     {
-        let (works, rests) = (format!("/t/p/{turn}"), format!("/t/p/{}", 1 - turn));
+        let (works, rests) = (format!("/t/p/{index}"), format!("/t/p/{}", 1 - index));
         cluster.done(&["start", &works]);
         cluster.done(&["stop", &rests]);
         let look = async || row(&cluster, "/t/p").await;

@@ -32,8 +32,8 @@ mailbox = { max_attempts = 3 }
 "#;
     cluster.apply(tree).await;
     cluster.whole("/t").await;
-    for (turn, victim) in ["agent", "voter", "leader", "nobody"].into_iter().enumerate() {
-        let first = AT_ONCE * u32::try_from(turn).expect("four");
+    for (index, victim) in ["agent", "voter", "leader", "nobody"].into_iter().enumerate() {
+        let first = AT_ONCE * u32::try_from(index).expect("four");
         send(&cluster, first..first + AT_ONCE).await;
         let some = |row: &MailboxRow| row.done >= u64::from(first) + DONE_BEFORE;
         let before = wait_until("some of them to be done", SOON, async || row(&cluster).await, some).await;

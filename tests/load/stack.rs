@@ -20,7 +20,7 @@ async fn no_request_fails_during_a_deployment_a_broken_one_and_its_revert() {
     if !can_run() {
         return;
     }
-    let _turn = MACHINE.lock().await;
+    let _lock = MACHINE.lock().await;
     // The example has fixed ports.
     if !namespace::is_inside() {
         return namespace::run_again(&["--net"]);

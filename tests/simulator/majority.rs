@@ -13,8 +13,8 @@ use crate::surroundings::{Shared, now, shared, with_lease};
 pub const SETTLE_MS: u64 = 3_000;
 /// Each percent of lost packets may delay a commit by this much.
 const LOSS_MS: u64 = 30;
-/// A commit needs up to this many turns of a starved voter.
-const TURNS: u64 = 6;
+/// A commit needs up to this many time slices of a starved voter.
+const TIME_SLICES: u64 = 6;
 /// A large message may fill a thin or lossy link for this long.
 const LARGE_MS: u64 = 10_000;
 
@@ -68,7 +68,7 @@ impl Majority {
         for (index, machine) in machines.iter().enumerate() {
             let disk = shared.disks[index];
             let starved_ms = machine.condition.starved_ms;
-            // A large message needs hundreds of turns.
+            // A large message needs hundreds of time slices.
             let keeps_up = starved_ms == 0 || (starved_ms < STARVED_MS && shared.now >= self.large_until);
             let works = leads
                 && machine.votes()
@@ -79,7 +79,7 @@ impl Majority {
                 && !self.is_link_full(index, &shared);
             let delay_ms = disk.sync_ms.saturating_sub(SLOWEST_HEALTHY_SYNC_MS)
                 + shared.network.ports[index].loss_percent * LOSS_MS
-                + starved_ms * TURNS;
+                + starved_ms * TIME_SLICES;
             let since = match self.voters[index] {
                 Some(before) if before.delay_ms == delay_ms => before.since,
                 _ => shared.now,

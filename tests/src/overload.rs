@@ -163,8 +163,8 @@ impl Overload {
         let _loops: Vec<BusyLoop> = (0..self.loops).map(|_| BusyLoop::start()).collect();
         let end = Instant::now() + self.time;
         let repeat = |commands: &'static [&[&str]], first: usize| {
-            let in_turn = commands.iter().cycle().skip(first).take_while(|_| Instant::now() < end);
-            in_turn.map(|words| timed(cluster, words)).collect::<Vec<Timed>>()
+            let rotation = commands.iter().cycle().skip(first).take_while(|_| Instant::now() < end);
+            rotation.map(|words| timed(cluster, words)).collect::<Vec<Timed>>()
         };
         std::thread::scope(|scope| {
             scope.spawn(|| send_until(cluster, end));

@@ -99,7 +99,7 @@ fn cargo(words: &[&str]) {
     cargo.args(words);
     cargo.current_dir(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(".."));
     // What cargo tells a test of its package is no setting of this build: a build script that looks at it would run again, and
-    // all that needs it be built anew, with each turn from the tests to their programs and back.
+    // all that needs it be built anew, with each switch from the tests to their programs and back.
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_of_package(&name.to_string_lossy())) {
         cargo.env_remove(name);
     }

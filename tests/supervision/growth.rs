@@ -130,7 +130,7 @@ fn life_of_a_tree(size: u32, strategy: Strategy, colocate: bool) -> [u64; 4] {
     let start = |load: &mut Load| (0..size).for_each(|n| load.step(load.ready(&format!("/t/c{n}"))));
     let stop_down_to = |load: &mut Load, first: u32| {
         for child in (first..size).rev().map(|n| format!("/t/c{n}")) {
-            assert!(load.run(&child).stopping.is_some(), "it is the turn of {child} to stop");
+            assert!(load.run(&child).stopping.is_some(), "{child} is the next to stop");
             load.step(load.exit(&child));
         }
     };

@@ -36,7 +36,7 @@ const LEAST: u64 = 50;
 const MENDED: [(u64, &str); 9] = [
     (
         2,
-        "the turn of a group was not updated when its lost member was stopped",
+        "the start order of a group was not updated when its lost member was stopped",
     ),
     (74, "a colocated group with nothing to start waited for a node"),
     (

@@ -46,7 +46,7 @@ pub use self::counts::{ResetReason, ServiceCounts, ServiceFigures};
 pub use self::dns::{DnsSockets, SavedDns};
 pub use self::handover::{SavedServices, ServiceHandover};
 pub use self::routes::derive_routes;
-use self::tunnel::{HandshakeTurns, SPARE_FOR, SpareTunnels};
+use self::tunnel::{HandshakePermits, SPARE_FOR, SpareTunnels};
 
 /// When the node stops, the connections of its clients have this long to end.
 const LAST_CONNECTIONS: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ struct Forwarder {
     carried: CarriedConnections,
     unserved: UnservedAddresses,
     spare: SpareTunnels,
-    handshakes: HandshakeTurns,
+    handshakes: HandshakePermits,
     /// Among them are the nodes that are tried last.
     troubles: Troubles,
     counts: ServiceCounts,
@@ -182,7 +182,7 @@ pub fn serve(
         carried,
         unserved,
         spare: SpareTunnels::new(limit / 4),
-        handshakes: HandshakeTurns::new(dial),
+        handshakes: HandshakePermits::new(dial),
         troubles,
         counts,
         dial,

@@ -15,7 +15,7 @@ mod durability;
 mod eviction;
 mod findings;
 mod folder;
-mod folder_turns;
+mod folder_locks;
 mod image;
 mod install;
 mod journals;
@@ -58,7 +58,7 @@ pub use self::awaited::AwaitedFiles;
 use self::download::Downloads;
 pub use self::durability::adopt_packages;
 pub use self::folder::{FileFolder, SparingWriter};
-use self::folder_turns::{FolderTurns, StepLength};
+use self::folder_locks::{FolderLocks, StepLength};
 use self::install::ChildFolder;
 pub use self::ledger::ledger_paths;
 pub use self::leftovers::RecentStarts;
@@ -81,7 +81,7 @@ pub struct NodeFiles {
     downloads: Downloads,
     others: Option<(NodeName, Peers, Directory)>,
     /// Two runs of one child never write to its folder at once.
-    turns: Arc<FolderTurns>,
+    folder_locks: Arc<FolderLocks>,
     /// This lock lets only one file at a time be fetched from the voters, so that the workers of a pool do not all
     /// fetch the same file.
     fetching: Arc<Mutex<()>>,
@@ -92,7 +92,7 @@ pub struct NodeFiles {
     /// The archives and images that are being fetched and unpacked, by their target folder.
     unpacking: SharedWork<PathBuf>,
     /// This lock lets only one archive at a time be unpacked, so that the disk stays responsive for the Raft log.
-    unpacking_turn: Arc<Mutex<()>>,
+    unpacking_lock: Arc<Mutex<()>>,
     /// Wakes the task that maintains the stored files, if one of them may be missing or no longer needed.
     pub changed: Arc<Notify>,
     /// Wakes the task that reports second versions, after a staying child has got its files.
@@ -111,12 +111,12 @@ impl NodeFiles {
             downloads: Downloads::new(cache.clone()),
             cache,
             others: None,
-            turns: Arc::default(),
+            folder_locks: Arc::default(),
             fetching: Arc::default(),
             preparing: SharedWork::default(),
             checking: SharedWork::default(),
             unpacking: SharedWork::default(),
-            unpacking_turn: Arc::default(),
+            unpacking_lock: Arc::default(),
             changed: Arc::default(),
             installed: Arc::default(),
         }
@@ -253,7 +253,7 @@ impl NodeFiles {
         if let Some(folder) = here().await {
             return Ok(folder);
         }
-        let _turn = self.fetching.lock().await;
+        let _lock = self.fetching.lock().await;
         if let Some(folder) = here().await {
             return Ok(folder);
         }
@@ -271,10 +271,10 @@ impl NodeFiles {
         length: StepLength,
         step: impl FnOnce(ChildFolder) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
-        let turn = self.turns.take(child, length).await;
+        let lock = self.folder_locks.take(child, length).await;
         let folder = ChildFolder::new(&self.data, child);
         on_own_thread(move || {
-            let _turn = turn; // The step continues even if its run is cancelled.
+            let _lock = lock; // The step continues even if its run is cancelled.
             step(folder)
         })
         .await

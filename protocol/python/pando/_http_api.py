@@ -79,16 +79,16 @@ class HttpApi:
             endpoint.close()
 
     async def _call(self, target: str, headers: dict[str, str], body: bytes, timeout: float, operation: str) -> Fields:
-        """Waits for a turn. That wait counts towards the timeout, but says nothing about a node."""
-        deadline, turns = time.monotonic() + timeout, self._asks if operation == "ask" else self._sends
+        """Waits for a permit. That wait counts towards the timeout, but says nothing about a node."""
+        deadline, permits = time.monotonic() + timeout, self._asks if operation == "ask" else self._sends
         try:
-            await (asyncio.wait_for(turns.acquire(), timeout) if turns.locked() else turns.acquire())
+            await (asyncio.wait_for(permits.acquire(), timeout) if permits.locked() else permits.acquire())
         except asyncio.TimeoutError:
             raise Unavailable(f"the request was not sent: {MAX_REQUESTS} other requests were under way for {timeout:g} s") from None
         try:
             return await self._repeat(target, headers, body, timeout, deadline, operation)
         finally:
-            turns.release()
+            permits.release()
 
     async def _repeat(self, target: str, headers: dict[str, str], body: bytes, timeout: float, deadline: float, operation: str) -> Fields:
         """The target of an ask ends with `timeout=`, and each try appends its own value."""

@@ -321,7 +321,7 @@ mod tests {
         let wait = || {
             batcher
                 .permit_or_wait(&write)
-                .expect_err("no turn is free, or somebody gathers")
+                .expect_err("no permit is free, or somebody gathers")
         };
         let mut first = batcher.permit_or_wait(&write).unwrap();
         let mut carried = wait();
@@ -335,7 +335,7 @@ mod tests {
             "its request was given up"
         );
 
-        let second = batcher.permit_or_wait(&write).expect("the second turn");
+        let second = batcher.permit_or_wait(&write).expect("the second permit");
         let gave_up = wait();
         let mut third = wait();
         let mut fourth = wait();

@@ -34,7 +34,7 @@ pub async fn run() -> Measured {
     let mut cluster = super::cluster().await;
     cluster.bring_up(&sleepers("name = \"t\"", &["a"])).await;
     let mut measured = Measured::default();
-    for turn in 0..KILLS + STOPS {
+    for round in 0..KILLS + STOPS {
         let leader = cluster.leader().await;
         let others = cluster.others(&leader);
         let (done, mut writers) = (Acknowledged::default(), JoinSet::new());
@@ -44,7 +44,7 @@ pub async fn run() -> Measured {
         let count = async || acknowledged(&done).len();
         wait_until("writes", SOON, count, |count| *count > WRITES).await;
         let happened = Instant::now();
-        let hangs = turn >= KILLS;
+        let hangs = round >= KILLS;
         if hangs {
             cluster.node(&leader).signal(Signal::STOP);
         } else {

@@ -38,10 +38,10 @@ pub async fn run() -> Measured {
     let producer = Producer::new(client, path(MAILBOX), LIMIT);
 
     let (mut confirmations, mut killed) = (JoinSet::new(), 0);
-    let mut turn = interval(EVERY);
-    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = interval(EVERY);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for number in 0..BEFORE + AFTER {
-        turn.tick().await;
+        ticks.tick().await;
         if number == BEFORE {
             killed = now();
             load.cluster.node(&leader).kill();

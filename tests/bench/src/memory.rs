@@ -29,7 +29,7 @@ const MOST_FILLER: u32 = 600;
 /// So many of them are purged at once.
 const PURGE_EACH: u32 = 16;
 
-/// Voters write their snapshots one after the other, each in its turn: the next one begins within this time.
+/// Voters write their snapshots one after the other, each in its time slot: the next one begins within this time.
 const SOON_AFTER: Duration = Duration::from_secs(9);
 
 /// What the data folder of a voter tells of its snapshots.

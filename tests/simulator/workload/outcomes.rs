@@ -20,7 +20,7 @@ use crate::surroundings::{now, trace, violate};
 pub const CANCEL_HOLDS: &str = "a cancel holds";
 const ONE_NOTICE: &str = "each dead letter gets one notice";
 const TRUE_STATUS: &str = "a status is true";
-/// A handler may go on for this long after its node must have heard of the cancel. A starved node needs a turn.
+/// A handler may go on for this long after its node must have heard of the cancel. A starved node needs a time slice.
 const OBEY_MS: u64 = 500;
 
 /// What the sender knows of one task.

@@ -12,12 +12,12 @@ use crate::worker_socket::WorkerSocket;
 /// The wait that a task of the kind `Later` asks for.
 pub const REQUESTED_DELAY_MS: u64 = 700;
 /// The worker looks at its socket and its handlers this often.
-const TURN_MS: u64 = 5;
+const POLL_MS: u64 = 5;
 const SHORT_MS: u64 = 15;
 /// A long task exceeds the short `handling_timeout`, so it depends on its reports of progress.
 const LONG_MS: u64 = 2_000;
 const PROGRESS_EVERY_MS: u64 = 400;
-/// The node may count a timeout as over this much too early. It begins before the worker's turn, and clocks drift.
+/// The node may count a timeout as over this much too early. It begins before the worker is polled, and clocks drift.
 const EARLY_MS: u64 = 30;
 
 /// What the handler of a task does.
@@ -105,7 +105,7 @@ pub struct TaskWorker {
     needs_database: bool,
     waiting: VecDeque<Value>,
     running: Vec<Handler>,
-    next_turn: u64,
+    next_poll: u64,
     /// Whether it has read the line `stop`.
     pub is_stopping: bool,
     pub has_crashed: bool,
@@ -146,7 +146,7 @@ impl TaskWorker {
             needs_database: argument(4) > 0,
             waiting: VecDeque::new(),
             running: Vec::new(),
-            next_turn: 0,
+            next_poll: 0,
             is_stopping: false,
             has_crashed: false,
             events: Vec::new(),
@@ -161,10 +161,10 @@ impl TaskWorker {
     }
 
     pub fn work(&mut self, now: u64, is_database_away: bool) {
-        if now < self.next_turn {
+        if now < self.next_poll {
             return;
         }
-        self.next_turn = now + TURN_MS;
+        self.next_poll = now + POLL_MS;
         let mut running = std::mem::take(&mut self.running);
         running.retain_mut(|handler| self.has_crashed || self.goes_on(handler, now, is_database_away));
         self.running = running;
@@ -261,7 +261,7 @@ impl TaskWorker {
         });
     }
 
-    /// Gives a handler its turn. Returns whether it still runs.
+    /// Polls a handler. Returns whether it still runs.
     fn goes_on(&mut self, handler: &mut Handler, now: u64, is_database_away: bool) -> bool {
         let id = handler.id.as_str();
         let ran = now - handler.began;

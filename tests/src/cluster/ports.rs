@@ -88,7 +88,7 @@ mod tests {
     fn two_allocators_that_begin_at_the_same_block_never_get_the_same_port() {
         let mut takers = [ClaimedPorts::new(), ClaimedPorts::new()];
         let count = usize::from(BLOCK) * 5;
-        let ports: BTreeSet<u16> = (0..count).map(|turn| takers[turn % 2].take("127.0.0.1")).collect();
+        let ports: BTreeSet<u16> = (0..count).map(|index| takers[index % 2].take("127.0.0.1")).collect();
         assert_eq!(ports.len(), count);
         assert!(ports.iter().all(|port| PORTS.contains(port)), "{ports:?}");
     }

@@ -221,7 +221,7 @@ impl DeadLetterBatches<'_> {
         let asked = self.which.letters();
         let mut moved = 0;
         let mut after = 0;
-        let mut turn = Duration::ZERO;
+        let mut pause = Duration::ZERO;
         // A change for an id that no message has. It shows whether the caller may do this at all.
         let none = Letters {
             ids: vec!["#0".into()],
@@ -254,13 +254,13 @@ impl DeadLetterBatches<'_> {
             if ids.is_empty() {
                 continue;
             }
-            sleep(turn).await;
+            sleep(pause).await;
             let count = self
                 .connection
                 .move_messages(change(Letters { ids, ..asked.clone() }))
                 .await?;
             moved += count;
-            turn = self
+            pause = self
                 .rate
                 .map_or(Duration::ZERO, |rate| Duration::from_secs(count) / rate);
             progress.show(&format!(

@@ -27,7 +27,7 @@ impl StillStopped {
         let mut stopped = Vec::new();
         let mut is_everything = true;
         for row in &rows {
-            // The members of a supervisor that is not up may only be waiting for their turn.
+            // The members of a supervisor that is not up may only be waiting for earlier members.
             if is_up(&row) || !row.path.parent().is_some_and(|parent| up.contains(&parent)) {
                 continue;
             }

@@ -111,8 +111,8 @@ impl Model {
                 self.filter.clear();
                 self.filter_all();
             }
-            KeyCode::Tab => self.pane = self.pane.turn(true),
-            KeyCode::BackTab => self.pane = self.pane.turn(false),
+            KeyCode::Tab => self.pane = self.pane.neighbor(true),
+            KeyCode::BackTab => self.pane = self.pane.neighbor(false),
             KeyCode::Char('p') => self.open(Overlay::Problems),
             KeyCode::Char('?') => self.open(Overlay::Help),
             KeyCode::Char('/') => self.is_typing = true,

@@ -43,7 +43,7 @@ impl Pane {
     pub const ALL: [Self; 4] = [Self::Tree, Self::Mailboxes, Self::Nodes, Self::Events];
 
     /// The next one, or the one before; the first follows the last.
-    pub fn turn(self, forward: bool) -> Self {
+    pub fn neighbor(self, forward: bool) -> Self {
         let by = if forward { 1 } else { Self::ALL.len() - 1 };
         Self::ALL[(self as usize + by) % Self::ALL.len()]
     }

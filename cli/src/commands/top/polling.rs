@@ -299,10 +299,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn polling_ends_if_the_first_request_is_refused_and_reports_later_errors() {
-        let turns = Cell::new(0);
+        let calls = Cell::new(0);
         let ask = async || {
-            turns.set(turns.get() + 1);
-            match turns.get() {
+            calls.set(calls.get() + 1);
+            match calls.get() {
                 1 | 4 => Err(Failure::unreached(anyhow!("silence"))),
                 2 => Ok(no_nodes()),
                 _ => Err(Failure::refused(anyhow!("no such path"))),

@@ -302,9 +302,9 @@ fn drawing_works_at_every_terminal_size_and_with_every_dialog() {
     };
     let mut stories = vec![Scenario::new(), Scenario::of_shop()];
     for keys in ["?", "e", "l", "r", "/web"] {
-        for turns in 0..4 {
+        for tabs in 0..4 {
             let mut scenario = Scenario::of_shop();
-            (0..turns).for_each(|_| _ = scenario.code(KeyCode::Tab));
+            (0..tabs).for_each(|_| _ = scenario.code(KeyCode::Tab));
             scenario.keys(keys);
             scenario.handle_update(Update::Explained(path("/shop"), Ok(Box::new(explanation.clone()))));
             stories.push(scenario);

@@ -100,7 +100,7 @@ impl Api {
 
     /// `cleared` says since when each folder has held nothing of Pando's. Such a folder is not searched again.
     async fn clear_folders(&self, cleared: &mut BTreeMap<Path, Instant>) {
-        let _turn = self.clearing.lock().await;
+        let _lock = self.clearing.lock().await;
         let survey = self.survey_folders().await;
         cleared.retain(|path, since| survey.gone.contains(path) && !self.files.starts.has_since(path, *since));
         self.files.starts.forget_before(survey.asked);

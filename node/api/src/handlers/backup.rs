@@ -33,7 +33,7 @@ const NOT_CONFIRMED: &str = "no leader confirms that this state is current; if t
 
 impl Api {
     pub(crate) async fn stream_backup(&self, freshness: Freshness, sink: &ItemSink) -> Result<(), StreamStop> {
-        let _turn = self
+        let _lock = self
             .backing_up
             .try_lock()
             .map_err(|_| self.busy(Busy("it is sending another backup".into())))?;

@@ -96,7 +96,7 @@ impl Api {
             node: self.own.clone(),
             why,
         };
-        let _turn = self.clearing.lock().await;
+        let _lock = self.clearing.lock().await;
         let mut survey = self.survey_folders().await;
         if let Some(path) = remove.iter().find(|path| !survey.gone.contains(*path)) {
             let why =

@@ -8,7 +8,7 @@ use crate::Api;
 use crate::routing::items::{ItemSink, StreamStop};
 use crate::routing::read_queue::Busy;
 
-/// Events that are encoded and sent together. Other tasks get their turn after them.
+/// Events that are encoded and sent together. Other tasks can run after them.
 const EVENTS_AT_ONCE: usize = 256;
 /// The memory that a stream of events is taken to need, with its connection.
 const STREAM_BYTES: u64 = 128 << 10;

@@ -54,8 +54,8 @@ impl Api {
             options: options.unwrap_or_default(),
         };
         let is_known = self.resolve(&mut request)?;
-        let turn = if self.is_large(&request) {
-            Some(self.reads.turn_for_log().await.map_err(|busy| self.busy(busy))?)
+        let permit = if self.is_large(&request) {
+            Some(self.reads.permit_for_log().await.map_err(|busy| self.busy(busy))?)
         } else {
             None
         };
@@ -65,8 +65,8 @@ impl Api {
             self.find_removed(&mut request, sink).await?;
         }
         let sending = send_collected(LogCollector::start(request, self.log_nodes()), is_older, sink);
-        match turn {
-            Some(turn) => turn.during(sending).await,
+        match permit {
+            Some(permit) => permit.during(sending).await,
             None => sending.await,
         }
     }

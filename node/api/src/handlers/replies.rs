@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::{Api, LARGE};
 
-/// The messages that wait to be watched. Further senders wait for their turn.
+/// The messages that wait to be watched. Further senders wait for room.
 const WAITING: usize = 1_024;
 /// A message is watched for this long, so that nothing is left of senders that have given up.
 const WATCH_LIMIT: Duration = Duration::from_secs(30);

@@ -92,7 +92,7 @@ pub(super) async fn ask(
 
 /// Asks the leader what became of a message. The result is `None` if no leader answers at the moment.
 async fn fetch(outbox: Arc<Outbox>, awaited: AwaitedReply) -> Result<Option<Asked>, SendError> {
-    let _turn = outbox.fetches.acquire().await;
+    let _permit = outbox.fetches.acquire().await;
     let AwaitedReply { of, number, by } = awaited;
     let call = Call::Read {
         query: Query::Asked { of, number, by },

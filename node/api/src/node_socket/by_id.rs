@@ -42,7 +42,7 @@ pub(super) async fn cancel(outbox: Arc<Outbox>, of: Path, id: String) -> Result<
         by: requester(&outbox),
     };
     let writing = async move {
-        let _turn = outbox.state.writes.acquire().await;
+        let _permit = outbox.state.writes.acquire().await;
         outbox.state.api.own_change(change).await
     };
     match Pool::Work.run(writing).await?.mail {

@@ -38,7 +38,7 @@ pub(super) struct Outbox {
     pub state: Arc<SocketState>,
     /// The name for which replies are kept. It is the same on every node, so a child can ask again after a move.
     pub reply_name: NodeName,
-    /// The turns to fetch a reply.
+    /// The permits to fetch a reply.
     pub fetches: Semaphore,
     pub child: Path,
     queued_bytes: Arc<Semaphore>,
@@ -249,7 +249,7 @@ impl Outbox {
     /// Makes one write of requests that have the same time.
     async fn write(&self, to: &Path, requests: &[QueuedRequest]) -> Result<Sent, Rejection> {
         let api = &self.state.api;
-        let _turn = self.state.writes.acquire().await;
+        let _permit = self.state.writes.acquire().await;
         let messages = requests.iter().flat_map(|request| &request.messages).cloned().collect();
         let mut sending = Sending::new(to.clone(), messages);
         sending.when = requests[0].when;

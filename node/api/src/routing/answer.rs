@@ -212,7 +212,7 @@ impl Api {
         }
         let reserved = self.reserve_answer(body.len())?;
         Ok(EncodedAnswer {
-            permits: Some((self.reads.turn(asked).await, reserved)),
+            permits: Some((self.reads.permit(asked).await, reserved)),
             body,
         })
     }

@@ -10,7 +10,7 @@ use pando_protocol::message::{Answer, Reply};
 use pando_protocol::rejection::Rejection;
 
 use crate::routing::items::{ItemStream, lost_voter};
-use crate::routing::long_reads::Turn;
+use crate::routing::long_reads::AnswerPermit;
 
 /// Requests and answers of more bytes count as large.
 pub const LARGE: usize = 64 << 10;
@@ -31,7 +31,7 @@ pub enum Answered {
 pub struct EncodedAnswer {
     pub(crate) body: Bytes,
     /// What a large answer holds until it is delivered.
-    pub(crate) permits: Option<(Turn, Reserved)>,
+    pub(crate) permits: Option<(AnswerPermit, Reserved)>,
 }
 
 impl Answered {

@@ -26,7 +26,7 @@ const QUEUE_LIMIT: Duration = Duration::from_secs(2);
 /// Large answers that a node sends at the same time. More would only make each of them slower.
 const TRANSFERS: usize = 2;
 /// A transfer holds up others for at most this long. After that it is the client that is slow.
-const TRANSFER_TURN: Duration = Duration::from_secs(1);
+const PERMIT_LASTS: Duration = Duration::from_secs(1);
 /// A voter that lacks more entries than this refuses at once, so that the client asks another one.
 const FAR_BEHIND: u64 = 1_000;
 
@@ -55,13 +55,13 @@ impl Default for LongReads {
 }
 
 /// A place among the few large answers that a node sends at a time.
-pub(crate) struct Turn(Option<OwnedSemaphorePermit>);
+pub(crate) struct AnswerPermit(Option<OwnedSemaphorePermit>);
 
 impl LongReads {
-    /// Waits for a turn to send a finished answer to a question that came at `asked`. If none comes in time, the answer
+    /// Waits for a permit to send a finished answer to a question that came at `asked`. If none comes in time, the answer
     /// is sent beside the others.
-    pub(crate) async fn turn(&self, asked: Instant) -> Turn {
-        Turn(
+    pub(crate) async fn permit(&self, asked: Instant) -> AnswerPermit {
+        AnswerPermit(
             timeout_at(asked + QUEUE_LIMIT, self.transfers.clone().acquire_owned())
                 .await
                 .ok()
@@ -69,20 +69,20 @@ impl LongReads {
         )
     }
 
-    /// Waits for a turn to read and send a large log.
-    pub(crate) async fn turn_for_log(&self) -> Result<Turn, Busy> {
-        match self.turn(Instant::now()).await {
-            Turn(None) => Err(Busy("it is sending too many large answers".into())),
-            turn => Ok(turn),
+    /// Waits for a permit to read and send a large log.
+    pub(crate) async fn permit_for_log(&self) -> Result<AnswerPermit, Busy> {
+        match self.permit(Instant::now()).await {
+            AnswerPermit(None) => Err(Busy("it is sending too many large answers".into())),
+            permit => Ok(permit),
         }
     }
 }
 
-impl Turn {
-    /// Runs the transfer, and passes the turn on when that has ended or takes too long.
+impl AnswerPermit {
+    /// Runs the transfer, and passes the permit on when that has ended or takes too long.
     pub(crate) async fn during<T>(self, transfer: impl Future<Output = T>) -> T {
         let mut transfer = std::pin::pin!(transfer);
-        if let Ok(done) = timeout(TRANSFER_TURN, &mut transfer).await {
+        if let Ok(done) = timeout(PERMIT_LASTS, &mut transfer).await {
             return done;
         }
         drop(self);
@@ -92,7 +92,10 @@ impl Turn {
 
 impl Api {
     /// Does work that takes long, such as parsing a spec, in the queue of the long reads.
-    pub async fn in_turn<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Rejection> {
+    pub async fn in_read_queue<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Rejection> {
         self.reads.queue.alone(work).await.map_err(|busy| self.busy(busy))
     }
 

@@ -23,7 +23,7 @@ pub struct Busy(pub String);
 pub struct ReadQueue {
     wait_limit: Duration,
     /// The running read holds this lock, and the others get it in their order.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    lock: Arc<tokio::sync::Mutex<()>>,
     waiting: Arc<Mutex<WaitingReads>>,
 }
 
@@ -42,25 +42,25 @@ impl ReadQueue {
     pub fn new(wait_limit: Duration) -> Self {
         Self {
             wait_limit,
-            turn: Arc::default(),
+            lock: Arc::default(),
             waiting: Arc::default(),
         }
     }
 
-    /// Runs a read in its turn.
+    /// Runs a read after the earlier ones.
     ///
-    /// Fails if the turn does not come in time.
+    /// Fails if the read cannot begin in time.
     pub async fn alone<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Busy> {
-        let turn = timeout(self.wait_limit, self.turn.clone().lock_owned())
+        let lock = timeout(self.wait_limit, self.lock.clone().lock_owned())
             .await
             .map_err(|_| too_many())?;
-        Ok(run(turn, read).await)
+        Ok(run(lock, read).await)
     }
 
     /// Runs a read once for all callers that wait with the same question. Nobody joins a read that has begun, so an
     /// answer is never older than its question if `read` fetches the state itself.
     ///
-    /// Fails if the queue is full or the turn does not come in time.
+    /// Fails if the queue is full or the read cannot begin in time.
     pub async fn shared(
         &self,
         question: Vec<u8>,
@@ -98,11 +98,11 @@ impl ReadQueue {
         waiting.insert(question.clone(), progress.clone());
         let queue = self.clone();
         tokio::spawn(async move {
-            let turn = queue.turn.clone().lock_owned().await;
+            let lock = queue.lock.clone().lock_owned().await;
             queue.waiting().remove(&question);
             // This fails if all callers have given up. Nobody needs the read then.
             if progress.send(Progress::Running).is_ok() {
-                progress.send_replace(Progress::Done(run(turn, read).await));
+                progress.send_replace(Progress::Done(run(lock, read).await));
             }
         });
         Ok(receiver)
@@ -113,9 +113,9 @@ impl ReadQueue {
     }
 }
 
-/// The turn lasts as long as the read does, even if the caller gives up.
-async fn run<T: Send + 'static>(turn: OwnedMutexGuard<()>, read: impl FnOnce() -> T + Send + 'static) -> T {
-    Pool::Read.blocking(move || (read(), turn)).await.0
+/// The lock is held as long as the read does, even if the caller gives up.
+async fn run<T: Send + 'static>(lock: OwnedMutexGuard<()>, read: impl FnOnce() -> T + Send + 'static) -> T {
+    Pool::Read.blocking(move || (read(), lock)).await.0
 }
 
 fn too_many() -> Busy {
@@ -175,7 +175,7 @@ mod tests {
         assert_eq!(queue.alone(late).await, Err(too_many()));
         drop(running);
         assert_eq!(slow.await.unwrap(), Ok("old".into()));
-        let _after_all_others = queue.turn.lock().await;
+        let _after_all_others = queue.lock.lock().await;
         assert!(!HAS_RUN.load(Ordering::SeqCst));
     }
 

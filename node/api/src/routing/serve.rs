@@ -54,7 +54,7 @@ impl Api {
         match answered {
             Ok(Answered::Reply(reply)) => deliver(encoded(&Ok(reply)), stream).await,
             Ok(Answered::Encoded(EncodedAnswer { body, permits })) => match permits {
-                Some((turn, _reserved)) => turn.during(deliver(body, stream)).await,
+                Some((permit, _reserved)) => permit.during(deliver(body, stream)).await,
                 None => deliver(body, stream).await,
             },
             Ok(Answered::Relayed(relayed)) => deliver_relayed(relayed, stream).await,

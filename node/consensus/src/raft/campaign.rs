@@ -37,7 +37,7 @@ pub async fn watch_leader(raft: Raft, credentials: Credentials, election: Durati
             closed = closed(&credentials, followed.as_ref()) => closed,
         };
         info!(leader = %closed.name, "the leader's process is gone");
-        tokio::time::sleep(turn(closed.rank, election)).await;
+        tokio::time::sleep(campaign_delay(closed.rank, election)).await;
         let still = Followed::from_metrics(&metrics.borrow_watched(), own);
         if still.is_some_and(|still| still.vote == closed.vote) {
             take_over(&raft, closed, own).await;
@@ -137,7 +137,7 @@ async fn campaign_again(raft: &Raft, election: Duration, under_way: &Election) {
 
 /// How long a voter waits after the leader's death before it campaigns. `rank` is its position among the remaining
 /// voters. The first one hardly waits, and each later one leaves its predecessor time to win.
-fn turn(rank: u32, election: Duration) -> Duration {
+fn campaign_delay(rank: u32, election: Duration) -> Duration {
     FIRST + spacing(election).saturating_mul(rank)
 }
 
@@ -158,8 +158,8 @@ mod tests {
 
     #[test]
     fn candidates_are_spaced_by_rank() {
-        let lan = [0, 1, 2].map(|rank| turn(rank, Duration::from_millis(300)).as_millis());
+        let lan = [0, 1, 2].map(|rank| campaign_delay(rank, Duration::from_millis(300)).as_millis());
         assert_eq!(lan, [1, 31, 61]);
-        assert_eq!(turn(1, Duration::from_secs(3)).as_millis(), 251);
+        assert_eq!(campaign_delay(1, Duration::from_secs(3)).as_millis(), 251);
     }
 }

@@ -150,7 +150,7 @@ impl Proposer {
         let mut last_tick = clock.now();
         let grown_lease = self.published.borrow().cluster.head.grown_lease;
         let knows_nodes = Instant::now() + self.job_hold_time + grown_lease / crate::sessions::LATE_SHARE;
-        let mut is_turn_of_others = false;
+        let mut others_go_first = false;
         let mut commit_times = CommitTimes::new(&self.published.borrow().cluster);
         let mut has_old_countdowns = self.published.borrow().cluster.has_countdowns();
         loop {
@@ -199,14 +199,14 @@ impl Proposer {
             // That command may be so costly that it gets an entry to itself. If that has just happened, leave it out
             // this time, so that the other waiting commands do not starve.
             let others = waiting.len();
-            if !is_turn_of_others && let Some(command) = self.scheduled(epoch, self.job_hold(knows_nodes)) {
+            if !others_go_first && let Some(command) = self.scheduled(epoch, self.job_hold(knows_nodes)) {
                 waiting.insert(0, Proposal::new(command, None).0);
             }
             let capacity = capacity_command(&self.published.borrow().cluster, &self.capacities);
             let note = capacity
                 .or_else(|| trim_command(&self.published.borrow().cluster, &self.capacities))
                 .or_else(|| commit_times.command(&self.published.borrow().cluster));
-            if !is_turn_of_others
+            if !others_go_first
                 && waiting.len() == others
                 && let Some(command) = note
             {
@@ -215,7 +215,7 @@ impl Proposer {
             let began = Instant::now();
             self.write(&clock, &id, &mut waiting).await;
             commit_times.note(began.elapsed());
-            is_turn_of_others = others > 0 && waiting.len() == others;
+            others_go_first = others > 0 && waiting.len() == others;
             clock.keep_up_with(self.published.borrow().cluster.head.now);
         }
     }

@@ -29,7 +29,7 @@ pub struct RouteFeed {
     due: Option<Instant>,
     /// The earliest time at which this node may get another routing table. It leaves enough time to send the previous
     /// table to all other nodes.
-    next_turn: Instant,
+    next_send: Instant,
 }
 
 impl RouteFeed {
@@ -38,7 +38,7 @@ impl RouteFeed {
             routes,
             taken: 0,
             due: None,
-            next_turn: Instant::now(),
+            next_send: Instant::now(),
         }
     }
 
@@ -68,15 +68,15 @@ impl RouteFeed {
             }
         };
         self.due.get_or_insert_with(|| {
-            if self.next_turn > now {
-                self.next_turn
+            if self.next_send > now {
+                self.next_send
             } else {
                 at_random()
             }
         });
         self.due.take_if(|due| *due <= now)?;
         self.taken = routes.index;
-        self.next_turn = now + round;
+        self.next_send = now + round;
         Some(routes.clone())
     }
 }

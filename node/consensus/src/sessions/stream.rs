@@ -263,7 +263,7 @@ struct PendingGrant {
     /// The period of leadership (epoch) in which the request arrived. The session may be granted only during that
     /// period.
     epoch: u64,
-    /// Waits for the turn of this grant, and then for the confirmation. It gives `None` if that fails.
+    /// Waits for the permit for this grant, and then for the confirmation. It gives `None` if that fails.
     proof: Pin<Box<dyn Future<Output = Option<GrantPermit>> + Send>>,
 }
 
@@ -799,7 +799,7 @@ impl SessionStream {
         self.rules >= Some(SERVICES.since) && self.control.leads()
     }
 
-    /// The message with the services' routing table, if the table has changed and this node's turn to get it has come.
+    /// The message with the services' routing table, if the table has changed and this node's time to get it has come.
     fn next_routes(&mut self) -> Option<LeaderWord> {
         if !self.sends_routes() {
             return None;

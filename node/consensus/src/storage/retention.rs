@@ -34,15 +34,15 @@ pub fn default_log_bytes(space: Option<DiskSpace>) -> u64 {
     })
 }
 
-/// The shortest length of a turn, the time slot in which one voter may start a snapshot. Voters take turns so that a
+/// The shortest length of the time slot in which one voter may start a snapshot. The slots rotate, so that a
 /// majority of the disks stays free for new log entries.
 ///
-/// Each voter computes the turns from its wall clock. If clocks differ, two voters may write at once, which is
+/// Each voter computes the slots from its wall clock. If clocks differ, two voters may write at once, which is
 /// harmless.
-const TURN: Duration = Duration::from_secs(2);
-/// The number of snapshot bytes that a disk is expected to write within one [`TURN`], even while it has other writes.
-/// Larger snapshots get longer turns.
-const OF_ONE_TURN: u64 = 128 << 20;
+const TIME_SLOT: Duration = Duration::from_secs(2);
+/// The number of snapshot bytes that a disk is expected to write within one [`TIME_SLOT`], even while it has other writes.
+/// Larger snapshots get longer slots.
+const OF_ONE_TIME_SLOT: u64 = 128 << 20;
 
 /// The sizes at which a voter takes snapshots and purges its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub struct Limits {
     /// The least growth of the log, in bytes, that makes a snapshot due. If the last snapshot is larger than this, the
     /// log must grow by the size of that snapshot instead. The default is 64 MiB.
     ///
-    /// Voters take turns with their snapshots. A due snapshot waits for this voter's turn, unless the log has grown by
+    /// Voters write snapshots one at a time. A due snapshot waits for this voter's time slot, unless the log has grown by
     /// twice the required amount.
     pub snapshot_after_at_least: u64,
     /// The most growth of the log, in bytes, before a snapshot is taken. It limits how much a restart must apply again.
@@ -137,14 +137,14 @@ fn is_snapshot_due(reading: &DiskReading, limits: &Limits) -> bool {
         .clamp(limits.snapshot_after_at_least.min(most), most);
     let grown = bytes_after(&reading.log, reading.snapshot);
     let is_overdue = grown >= due.saturating_mul(2);
-    reading.applied > reading.snapshot && grown >= due && (is_overdue || is_its_turn(reading))
+    reading.applied > reading.snapshot && grown >= due && (is_overdue || is_own_time_slot(reading))
 }
 
 /// Whether this voter may start a snapshot now. Wall-clock time is divided into slots, which go to the voters in
 /// rotation. A slot is long enough to write a snapshot of the current size. All voters have snapshots of nearly the
 /// same size, so they compute the same slots.
-fn is_its_turn(reading: &DiskReading) -> bool {
-    let length = TURN.as_millis() as u64 * (reading.snapshot_bytes / OF_ONE_TURN + 1).next_power_of_two();
+fn is_own_time_slot(reading: &DiskReading) -> bool {
+    let length = TIME_SLOT.as_millis() as u64 * (reading.snapshot_bytes / OF_ONE_TIME_SLOT + 1).next_power_of_two();
     let (voters, place) = reading.voters;
     reading.wall / length % voters.max(1) == place
 }
@@ -341,16 +341,16 @@ mod tests {
         }
         let large = DiskReading {
             voters: (3, 1),
-            snapshot_bytes: 2 * OF_ONE_TURN,
+            snapshot_bytes: 2 * OF_ONE_TIME_SLOT,
             ..reading(1, None, &[])
         };
-        let turn = (0..24).filter(|second| {
-            is_its_turn(&DiskReading {
+        let own = (0..24).filter(|second| {
+            is_own_time_slot(&DiskReading {
                 wall: second * 1_000,
                 ..large.clone()
             })
         });
-        assert!(turn.eq(8..16), "a large one takes longer");
+        assert!(own.eq(8..16), "a large one takes longer");
     }
 
     #[test]

@@ -49,7 +49,7 @@ pub async fn serve(forwarder: Arc<Forwarder>, address: SocketAddr, inherited: Op
     let port = address.port();
     let mut next_warning = Instant::now();
     // Each node begins with another worker.
-    let mut turn = usize::from(rand::random::<u16>());
+    let mut rotation = usize::from(rand::random::<u16>());
     while let Some((client, source)) = handover
         .begun
         .run_until_cancelled(listener.accept(&forwarder.advertise))
@@ -87,12 +87,12 @@ pub async fn serve(forwarder: Arc<Forwarder>, address: SocketAddr, inherited: Op
             }
             never = count_queue(&listener, &counters) => match never {},
         };
-        turn = turn.wrapping_add(1);
+        rotation = rotation.wrapping_add(1);
         let shared = forwarder.clone();
         let busy = handover.busy.token();
         forwarder.clients.spawn(async move {
             shared
-                .forward(client, ClientAddresses { source, destination }, turn, &counters)
+                .forward(client, ClientAddresses { source, destination }, rotation, &counters)
                 .await;
             drop((places, busy));
         });
@@ -134,13 +134,13 @@ impl Forwarder {
         self.clients.spawn_on(serving, &forwarding());
     }
 
-    async fn forward(&self, mut client: TcpStream, ends: ClientAddresses, turn: usize, counters: &ClientCounters) {
+    async fn forward(&self, mut client: TcpStream, ends: ClientAddresses, rotation: usize, counters: &ClientCounters) {
         _ = client.set_nodelay(true).and_then(|()| enable_keepalive(&client));
         let waiting = Counted::new(&counters.waiting);
         let Some(link) = self
             .handover
             .begun
-            .run_until_cancelled(self.find_worker(ends, turn, &counters.failures))
+            .run_until_cancelled(self.find_worker(ends, rotation, &counters.failures))
             .await
         else {
             return self.handover.keep_client(client);
@@ -191,7 +191,12 @@ impl Forwarder {
 
     /// Tries the workers in turn until one accepts, the service is gone, or its `wait` is over. Nodes that have failed
     /// lately come last. The time in which the last worker is being stopped for its replacement does not count.
-    async fn find_worker(&self, ends: ClientAddresses, turn: usize, failures: &ConnectFailures) -> Option<WorkerLink> {
+    async fn find_worker(
+        &self,
+        ends: ClientAddresses,
+        rotation: usize,
+        failures: &ConnectFailures,
+    ) -> Option<WorkerLink> {
         let port = ends.destination.port();
         let mut excused = Duration::ZERO;
         let began = Instant::now();
@@ -210,7 +215,7 @@ impl Forwarder {
             }
             let client = terms.is_some_and(|terms| terms.needs_client_address).then_some(ends);
             let left = || (service.wait + excused).saturating_sub(began.elapsed());
-            let (later, first) = service.workers.split_at(turn % service.workers.len().max(1));
+            let (later, first) = service.workers.split_at(rotation % service.workers.len().max(1));
             let mut failed_nodes = Vec::new();
             let is_failing = |at: u32| {
                 routes
@@ -218,13 +223,13 @@ impl Forwarder {
                     .get(at as usize)
                     .is_some_and(|node| self.troubles.failing.contains(&node.name))
             };
-            let in_turn = |failing: bool| {
+            let in_order = |failing: bool| {
                 first
                     .iter()
                     .chain(later)
                     .filter(move |(_, at)| is_failing(*at) == failing)
             };
-            for worker @ (run, at) in in_turn(false).chain(in_turn(true)) {
+            for worker @ (run, at) in in_order(false).chain(in_order(true)) {
                 if failed_nodes.contains(at) {
                     continue;
                 }
@@ -340,7 +345,7 @@ impl Forwarder {
         if let Some(tunnel) = self.spare.take(&node.name) {
             return Ok((tunnel, false));
         }
-        let _turn = self.handshakes.with(&node.name).acquire_owned().await;
+        let _permit = self.handshakes.with(&node.name).acquire_owned().await;
         if let Some(tunnel) = self.spare.take(&node.name) {
             return Ok((tunnel, false));
         }

@@ -38,7 +38,7 @@ pub struct ServiceListener {
 }
 
 impl ServiceListener {
-    /// Waits until it is this node's turn. Meanwhile it reports why the address cannot be served, if that is so.
+    /// Waits until this node may serve the address. Meanwhile it reports why it cannot, if that is so.
     #[expect(clippy::disallowed_methods, reason = "an abstract socket has no file")]
     pub async fn acquire(forwarder: &Forwarder, mut address: SocketAddr, mut copy: Option<OwnedFd>) -> Self {
         if address.ip() == Ipv4Addr::LOCALHOST && forwarder.published_ports.contains(&address.port()) {

@@ -100,14 +100,14 @@ pub async fn answer(tunnel: &mut Tunnel, is_connected: bool) -> io::Result<()> {
     tunnel.flush().await
 }
 
-/// Limits the handshakes with each node. After a failover all waiting clients need a tunnel at once. If they take turns,
+/// Limits the handshakes with each node. After a failover all waiting clients need a tunnel at once. If they queue up,
 /// the first ones are served early, and the later ones can use their tunnels.
-pub struct HandshakeTurns {
+pub struct HandshakePermits {
     nodes: Mutex<BTreeMap<NodeName, Arc<Semaphore>>>,
     at_once: usize,
 }
 
-impl HandshakeTurns {
+impl HandshakePermits {
     /// A slow network, which has a long time to `dial`, needs more handshakes under way: 8 in a LAN, and 53 in a WAN.
     pub fn new(dial: Duration) -> Self {
         Self {

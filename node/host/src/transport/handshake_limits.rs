@@ -77,9 +77,9 @@ pub(super) struct SessionPacer {
 impl SessionPacer {
     /// How long a handshake must wait. It is `None` if the caller would give up before its handshake has ended.
     pub(super) fn take(&mut self, now: Instant) -> Option<Duration> {
-        let turn = self.next.map_or(now, |next| next.max(now));
-        let wait = Some(turn - now).filter(|wait| *wait < LONGEST_WAIT)?;
-        self.next = Some(turn + SESSION_EVERY);
+        let start = self.next.map_or(now, |next| next.max(now));
+        let wait = Some(start - now).filter(|wait| *wait < LONGEST_WAIT)?;
+        self.next = Some(start + SESSION_EVERY);
         Some(wait)
     }
 }
@@ -90,11 +90,11 @@ mod tests {
 
     #[test]
     fn new_sessions_are_paced_and_the_excess_must_try_again() {
-        let mut turns = SessionPacer::default();
+        let mut pacer = SessionPacer::default();
         let now = Instant::now();
-        let waits: Vec<_> = (0..1_000).filter_map(|_| turns.take(now)).collect();
-        assert_eq!(waits, (0..100).map(|turn| SESSION_EVERY * turn).collect::<Vec<_>>());
-        assert_eq!(turns.take(now + LONGEST_WAIT), Some(Duration::ZERO));
+        let waits: Vec<_> = (0..1_000).filter_map(|_| pacer.take(now)).collect();
+        assert_eq!(waits, (0..100).map(|index| SESSION_EVERY * index).collect::<Vec<_>>());
+        assert_eq!(pacer.take(now + LONGEST_WAIT), Some(Duration::ZERO));
     }
 
     #[test]

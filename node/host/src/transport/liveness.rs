@@ -424,10 +424,10 @@ mod tests {
         let target = voter.address.clone();
         let (again, mut seen_again) = mpsc::channel(1);
         let cutting = tokio::spawn(async move {
-            for turn in 0..2 {
+            for round in 0..2 {
                 let (mut near, _) = cutter.accept().await.unwrap();
                 let mut far = TcpStream::connect(&target).await.unwrap();
-                if turn == 0 {
+                if round == 0 {
                     let _ = timeout(
                         Duration::from_millis(200),
                         tokio::io::copy_bidirectional(&mut near, &mut far),

@@ -56,8 +56,8 @@ fn connect(address: &str, end: Instant) -> io::Result<TcpStream> {
         format!("{address} does not resolve to an address"),
     );
     let peers: Vec<_> = address.to_socket_addrs()?.collect();
-    for (turn, peer) in peers.iter().enumerate() {
-        let share = left(end)? / u32::try_from(peers.len() - turn).unwrap_or(u32::MAX);
+    for (index, peer) in peers.iter().enumerate() {
+        let share = left(end)? / u32::try_from(peers.len() - index).unwrap_or(u32::MAX);
         let connected = TcpStream::connect_timeout(peer, share.max(Duration::from_millis(1)));
         match connected.and_then(|socket| super::tcp::refuse_itself(&socket).map(|()| socket)) {
             Ok(socket) => {

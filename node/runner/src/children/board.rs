@@ -55,9 +55,9 @@ impl RunBoard {
         if runs.is_empty() {
             return Vec::new();
         }
-        let turn = self.reading.clone().lock_owned().await;
+        let lock = self.reading.clone().lock_owned().await;
         let read = move || {
-            let _turn = turn;
+            let _lock = lock;
             let processes = ProcessTable::default();
             let asked = runs
                 .iter()

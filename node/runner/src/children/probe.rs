@@ -40,13 +40,13 @@ pub struct Prober {
     pub ports: Arc<RunPorts>,
     /// Lets only one check command of the run execute at a time. A timeout kills whichever command is running, so
     /// without this lock it could kill that of another check.
-    pub turn: Arc<tokio::sync::Mutex<()>>,
+    pub exclusive: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Prober {
     /// Runs the command of a health check. After `limit`, the command is killed together with its subprocesses.
     pub async fn exec(&self, command: &Command, limit: Duration) -> CheckResult {
-        let _turn = self.turn.lock().await;
+        let _lock = self.exclusive.lock().await;
         let (reply, mut answer) = oneshot::channel();
         self.report(RunReport::Probe(command.clone(), reply));
         let answer = match tokio::time::timeout(limit, &mut answer).await {

@@ -300,7 +300,7 @@ impl LocalRun {
             incarnation: self.rules.incarnation(),
             reporter: services.report.clone(),
             ports: self.ports.clone(),
-            turn: Arc::default(),
+            exclusive: Arc::default(),
         }
     }
 }

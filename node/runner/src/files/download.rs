@@ -24,7 +24,7 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2
 pub(super) struct Downloads {
     cache: FileFolder,
     in_progress: SharedWork<(Checksum, String, CheckHeaders)>,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Downloads {
@@ -32,7 +32,7 @@ impl Downloads {
         Self {
             cache,
             in_progress: SharedWork::default(),
-            turns: Arc::new(Semaphore::new(AT_ONCE)),
+            permits: Arc::new(Semaphore::new(AT_ONCE)),
         }
     }
 
@@ -49,9 +49,9 @@ impl Downloads {
         let key = (checksum, url.clone(), headers.clone());
         let from = url.clone();
         let cache = self.cache.clone();
-        let turns = self.turns.clone();
+        let permits = self.permits.clone();
         let work = async move {
-            let _turn = turns.acquire().await;
+            let _permit = permits.acquire().await;
             on_own_thread(move || download(checksum, &from, &headers, &cache)).await
         };
         let result = self.in_progress.finish(key, work).await;

@@ -13,7 +13,7 @@ use pando_node_guard::procfs::ensure_no_mount_in;
 use pando_protocol::ids::Path;
 use tokio::time::Instant;
 
-use super::folder_turns::StepLength;
+use super::folder_locks::StepLength;
 use super::install::ChildFolder;
 use super::{NodeFiles, on_own_thread};
 use crate::work_folders::{folder_of, subfolders};

@@ -15,7 +15,7 @@ use super::awaited::AwaitedFile;
 use super::conflicts::PlannedPaths;
 use super::durability::store_first_boot;
 use super::findings::Findings;
-use super::folder_turns::StepLength;
+use super::folder_locks::StepLength;
 use super::release::Release;
 use super::unpacked::{self, unpacked_folder};
 use super::{DOWNLOAD_POLL, NodeFiles, QUESTION_LIMIT, on_own_thread};
@@ -186,7 +186,7 @@ impl NodeFiles {
                 };
                 pieces.push((checksum, files.source(&piece, &spec).await?));
             }
-            let _turn = files.unpacking_turn.lock().await;
+            let _lock = files.unpacking_lock.lock().await;
             let data = files.data.clone();
             let unpack = move || {
                 unpacked::unpack(package.kind, &pieces, &target)

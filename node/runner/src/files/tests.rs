@@ -143,14 +143,14 @@ async fn a_file_of_a_package_returns_when_no_small_file_covers_it() {
 #[tokio::test]
 async fn a_run_that_waits_for_its_folder_says_so() {
     let child = Child::new();
-    let turn = child.files.turns.take("t/a", StepLength::Long).await;
+    let lock = child.files.folder_locks.take("t/a", StepLength::Long).await;
     let mut deploy = Box::pin(child.deploy(&[], &[]));
     assert!(futures_util::FutureExt::now_or_never(&mut deploy).is_none());
     assert_eq!(
         child.files.awaited.statuses(None)[0].1.status.as_deref(),
         Some("writes its files")
     );
-    drop(turn);
+    drop(lock);
     deploy.await.unwrap();
     assert!(child.files.awaited.statuses(None).is_empty());
 }

@@ -102,7 +102,7 @@ impl LogReader {
         while bytes < BLOCK_BYTES
             && let Some(Reverse((_, index))) = self.waiting.pop()
         {
-            let read = self.take_turn(index, &mut bytes);
+            let read = self.take_lines(index, &mut bytes);
             self.queue(index, read);
         }
         Ok(Some(std::mem::take(&mut self.items)).filter(|items| !items.is_empty()))
@@ -146,7 +146,7 @@ impl LogReader {
 
     /// Moves lines from the log at `index` into `self.items`, and adds their size to `bytes`. It stops when another log
     /// has an older line, or when `bytes` reaches `BLOCK_BYTES`.
-    fn take_turn(&mut self, index: usize, bytes: &mut usize) -> io::Result<()> {
+    fn take_lines(&mut self, index: usize, bytes: &mut usize) -> io::Result<()> {
         let until = self.waiting.peek().map(|Reverse((at, _))| *at);
         while let Some(mut line) = self.logs[index].1.next_line(&self.node)? {
             self.pass_on_remarks(index);

@@ -132,9 +132,9 @@ impl Mail<'_> {
         let chosen = self.chosen(from, letters)?;
         let now = self.now();
         let mailbox = self.mailbox(from);
-        for (turn, number) in (0..).zip(&chosen) {
+        for (index, number) in (0..).zip(&chosen) {
             let state = match rate {
-                Some(rate) if turn > 0 => State::Delayed(now + Duration::from_secs(1) * turn / rate),
+                Some(rate) if index > 0 => State::Delayed(now + Duration::from_secs(1) * index / rate),
                 Some(_) | None => State::Again,
             };
             mailbox.revive(*number, state);

@@ -59,7 +59,7 @@ impl Mail<'_> {
         mailbox.enqueue_rate.count(now);
     }
 
-    /// Updates the index for one mailbox. If that mailbox has begun to owe notices, their target gets a turn.
+    /// Updates the index for one mailbox. If that mailbox has begun to owe notices, their target is reviewed.
     pub(super) fn index_mailbox(&mut self, path: &Path) {
         let mailbox = self.cluster.mail.get(path).map(AsRef::as_ref);
         if let Some(target) = self.cluster.index.mailboxes.update(path, mailbox) {

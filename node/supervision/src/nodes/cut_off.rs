@@ -139,7 +139,7 @@ impl Transition<'_> {
                     .is_some_and(|process| process.reservation.is_none())
             };
             if is_here && has_no_reservation() && can_return(self.view(), &path, name, id) {
-                self.reserve_in_turn(&path, name, id);
+                self.reserve_and_book_start(&path, name, id);
             }
         }
     }

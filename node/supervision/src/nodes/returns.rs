@@ -47,7 +47,7 @@ impl Transition<'_> {
             if !is_free || !can_return(self.view(), &path, name, id) {
                 continue;
             }
-            self.reserve_in_turn(&path, name, id);
+            self.reserve_and_book_start(&path, name, id);
             if let Some(pending) = self.cluster.pending_at(&path)
                 && !is_delayed(&self.cluster, &path)
             {

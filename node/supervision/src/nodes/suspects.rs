@@ -269,9 +269,9 @@ fn pause_before_trial(cluster: &Cluster, evidence: &LossEvidence) -> Duration {
     let pause = cluster.head.loss_watch.same_outage() * (1 << in_vain.min(MAX_DOUBLINGS));
     let end_of_trial = |other| Some(cluster.pending_at(other)?.not_before + cluster.evidence(other)?.refuted_after());
     let last_end = cluster.head.loss_watch.suspects.iter().filter_map(end_of_trial).max();
-    let turn = last_end.unwrap_or_default().saturating_sub(cluster.head.now);
-    if turn <= pause + LONGEST_QUEUE {
-        turn.max(pause)
+    let after_others = last_end.unwrap_or_default().saturating_sub(cluster.head.now);
+    if after_others <= pause + LONGEST_QUEUE {
+        after_others.max(pause)
     } else {
         pause
     }

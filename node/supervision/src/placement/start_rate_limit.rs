@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 
-use crate::placement::waiting::ITS_TURN;
+use crate::placement::waiting::WAITS_IN_QUEUE;
 use crate::state::cluster::{Cluster, Head};
 use crate::state::groups::colocated_by;
 use crate::state::index::lost_node;
@@ -59,28 +59,28 @@ impl Transition<'_> {
     /// Counts the start of a lost child on the node that placement has chosen. Returns whether the child may start now.
     /// If not, it keeps waiting.
     pub(super) fn admit_start(&mut self, path: &Path, node: &NodeName, session: SessionId) -> Result<bool, String> {
-        if self.next_turn(node) > self.now().saturating_add(BOOKED_AHEAD) {
+        if self.next_free_start(node) > self.now().saturating_add(BOOKED_AHEAD) {
             self.pause_queue(BOOKING_PAUSE);
             self.end_step();
-            return Err(ITS_TURN.into());
+            return Err(WAITS_IN_QUEUE.into());
         }
-        let turn = self.book_start(node);
-        if turn <= self.now() {
+        let start = self.book_start(node);
+        if start <= self.now() {
             return Ok(true);
         }
         self.count_work(CHILD);
         self.reserve(path, node.clone(), session);
-        self.postpone(path, turn);
+        self.postpone(path, start);
         Ok(false)
     }
 
-    /// Reserves slots for a lost child on its returning node, and lets the child wait for its turn there.
-    pub fn reserve_in_turn(&mut self, path: &Path, node: &NodeName, session: SessionId) {
+    /// Reserves slots for a lost child on its returning node, and lets the child wait for its booked start there.
+    pub fn reserve_and_book_start(&mut self, path: &Path, node: &NodeName, session: SessionId) {
         let is_limited = is_limited_by_receiver(&self.cluster, path);
         self.reserve(path, node.clone(), session);
         if is_limited {
-            let turn = self.book_start(node);
-            self.postpone(path, turn);
+            let start = self.book_start(node);
+            self.postpone(path, start);
         }
     }
 
@@ -102,12 +102,12 @@ impl Transition<'_> {
 
     /// Books the start of a lost child on a node, and returns its earliest time.
     fn book_start(&mut self, node: &NodeName) -> Duration {
-        let turn = self.next_turn(node);
+        let start = self.next_free_start(node);
         self.set_booked_until(node, self.booked_with_another(node));
-        turn
+        start
     }
 
-    fn next_turn(&self, node: &NodeName) -> Duration {
+    fn next_free_start(&self, node: &NodeName) -> Duration {
         let StartPace { at_once, interval } = StartPace::USUAL;
         self.booked_with_another(node).saturating_sub(interval * at_once as u32)
     }
@@ -120,7 +120,7 @@ impl Transition<'_> {
     }
 }
 
-/// Whether the next start of a child has yet to be booked on its node. A child with a reservation has its turn already,
+/// Whether the next start of a child has yet to be booked on its node. A child with a reservation is booked already,
 /// or starts with its group. Colocated children must not be parted by a wait.
 pub(crate) fn is_limited_by_receiver(cluster: &Cluster, path: &Path) -> bool {
     cluster.follows(RATE_LIMIT_BY_RECEIVER)

@@ -13,7 +13,7 @@ use crate::placement::drained::drained_reservations;
 use crate::placement::ports::needs_its_port_first;
 use crate::state::cluster::{Cluster, Group, Supervisor};
 use crate::state::groups::{colocated_by, stays_with};
-use crate::state::index::{Ticket, lost_node, turn};
+use crate::state::index::{Ticket, lost_node, ticket};
 use crate::state::queries::is_drained;
 use crate::state::steps::{NEXT_STEP, is_large};
 use crate::state::subtree::upwards;
@@ -23,17 +23,17 @@ use crate::versions::{
 };
 
 /// The reason shown for a child that waits only because the placement queue is paused.
-pub(crate) const ITS_TURN: &str = "its turn to be placed";
+pub(crate) const WAITS_IN_QUEUE: &str = "its turn to be placed";
 
 impl Transition<'_> {
     /// Places the children and groups that began to wait, or whose delay ended.
     pub fn place_newcomers(&mut self) {
         if self.cluster.follows(LOST_CHILDREN_FIRST) && self.agenda.placements().len() > 1 {
-            let turns = self
+            let tickets = self
                 .agenda
                 .placements()
-                .map(|(order, path)| turn(&self.cluster, path, *order));
-            for Ticket { order, path, .. } in turns.filter(|turn| !turn.yields).collect::<Vec<_>>() {
+                .map(|(order, path)| ticket(&self.cluster, path, *order));
+            for Ticket { order, path, .. } in tickets.filter(|ticket| !ticket.yields).collect::<Vec<_>>() {
                 self.agenda.cancel_placement(order, &path);
                 self.place_newcomer(&path);
             }
@@ -58,14 +58,14 @@ impl Transition<'_> {
 
     fn place_newcomer(&mut self, path: &Path) {
         if self.pause_if_step_is_over() {
-            self.note_reason(path, ITS_TURN.into());
+            self.note_reason(path, WAITS_IN_QUEUE.into());
         } else {
             self.place(path);
         }
     }
 
     /// Pauses the placement queue briefly if this log entry has used up its allowance of work, so that other commands
-    /// get a turn. Returns whether it paused the queue.
+    /// can run. Returns whether it paused the queue.
     fn pause_if_step_is_over(&mut self) -> bool {
         let is_over = self.is_step_over() && self.cluster.follows(LARGE_WORK_IN_STEPS);
         if is_over {
@@ -91,7 +91,7 @@ impl Transition<'_> {
                 .index
                 .waiting
                 .within(&group)
-                .for_each(|turn| pass.include(turn));
+                .for_each(|ticket| pass.include(ticket));
         }
         while let Some(entry) = pass.next(&self.cluster) {
             if self.is_step_over() {
@@ -173,7 +173,7 @@ impl Transition<'_> {
                 .placement
                 .waiting()
                 .iter()
-                .any(|(order, path)| turn(&self.cluster, path, *order).yields);
+                .any(|(order, path)| ticket(&self.cluster, path, *order).yields);
         }
         self.update_index();
         self.cluster.placement.waiting().len() > self.cluster.index.lost.children()

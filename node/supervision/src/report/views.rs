@@ -15,7 +15,7 @@ use crate::mail::Mailbox;
 use crate::report::jobs;
 use crate::report::policies::{add_outlook, update_progress, update_stage};
 use crate::report::start_failures::start_failures;
-use crate::report::waiting::{WaitReasons, pending_for, turn, waiting};
+use crate::report::waiting::{WaitReasons, pending_for, waiting, why_not_started};
 use crate::state::cluster::{
     Body, Cluster, DownReason, HistoryEntry, Hold, Member, Process, ProcessPhase, Run, Stage, Supervisor,
     SupervisorPhase,
@@ -380,7 +380,7 @@ pub(crate) fn state(cluster: &Cluster, path: &Path, member: &Member) -> State {
     }
     match &member.body {
         _ if member.has_failed_alone() => State::Failed,
-        _ if turn(cluster, path).is_some() => State::Waiting,
+        _ if why_not_started(cluster, path).is_some() => State::Waiting,
         Body::Process(Process { phase, .. }) => match phase {
             ProcessPhase::Down(DownReason::Finished) => State::Finished,
             ProcessPhase::Down(_) => State::Stopped,

@@ -13,7 +13,7 @@ use crate::placement::gathering::ColocatedSet;
 use crate::placement::pinned::node_of_exec;
 use crate::placement::ports::WantedPorts;
 use crate::placement::reservations::no_place;
-use crate::placement::waiting::ITS_TURN;
+use crate::placement::waiting::WAITS_IN_QUEUE;
 use crate::report::liveness;
 use crate::report::policies::awaited_dependency;
 use crate::report::recovery::next_try;
@@ -191,7 +191,7 @@ impl Reasons {
         } else {
             self.of_group(cluster, path)
         };
-        reason.unwrap_or_else(|| ITS_TURN.into())
+        reason.unwrap_or_else(|| WAITS_IN_QUEUE.into())
     }
 
     fn of_process(&mut self, cluster: &Cluster, path: &Path) -> Option<String> {
@@ -233,14 +233,14 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
     }
     match &member.body {
         Body::Process(Process { phase, .. }) => match phase {
-            ProcessPhase::Down(_) => turn(cluster, path),
+            ProcessPhase::Down(_) => why_not_started(cluster, path),
             ProcessPhase::Pending(_) => None, // `pending_for` has handled this case above.
             ProcessPhase::Assigned(run) if cluster.is_unreachable(run) => Some(return_of(cluster, run)),
             ProcessPhase::Assigned(run) if run.stopping.is_some() => {
                 Some(format!("its old run on {} has not ended yet", run.node))
             }
             ProcessPhase::Assigned(_) if let Some(first) = missing.stops_before(cluster, path) => {
-                Some(turn_to_stop(&first))
+                Some(waits_to_stop_after(&first))
             }
             ProcessPhase::Assigned(_) if let Some(why) = member.process().and_then(Process::wrong_folder) => Some(
                 format!("{why}; stop it and restore that folder, or see `pando rehome --help`"),
@@ -259,13 +259,13 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
             },
         },
         Body::Supervisor(supervisor) => match &supervisor.phase {
-            SupervisorPhase::Down(_) => turn(cluster, path),
+            SupervisorPhase::Down(_) => why_not_started(cluster, path),
             SupervisorPhase::Up {
                 group: Group::TakingDown { .. },
                 ..
             } => unfinished_stop(cluster, path),
             SupervisorPhase::Up { .. } => match missing.stops_before(cluster, path) {
-                Some(first) => Some(turn_to_stop(&first)),
+                Some(first) => Some(waits_to_stop_after(&first)),
                 None => what_gathering_waits_for(cluster, path),
             },
             SupervisorPhase::Delayed { until } => {
@@ -305,7 +305,7 @@ pub(super) fn awaited(cluster: &Cluster, path: &Path) -> Option<Path> {
 
 /// Describes why a member that is down may not start yet: a removed child must end first, its group is still stopping,
 /// or an earlier member of its group is not ready.
-pub(crate) fn turn(cluster: &Cluster, path: &Path) -> Option<String> {
+pub(crate) fn why_not_started(cluster: &Cluster, path: &Path) -> Option<String> {
     if let Some(removed) = awaited(cluster, path) {
         let run = cluster.run(&removed).filter(|run| cluster.is_unreachable(run));
         let stuck = run
@@ -348,7 +348,7 @@ fn next_to_stop(cluster: &Cluster, supervisor: &Path) -> Option<Path> {
     })
 }
 
-fn turn_to_stop(first: &Path) -> String {
+fn waits_to_stop_after(first: &Path) -> String {
     format!("its turn to stop, after {first}")
 }
 

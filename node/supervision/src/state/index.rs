@@ -145,15 +145,15 @@ impl Index {
         if supervisor.is_some_and(moves_nothing) {
             return BTreeSet::new();
         }
-        let belongs = |turn: &&Ticket| match moves_as_one(cluster, &turn.path) {
-            Some(whole) if !turn.yields => whole == *entry,
-            Some(_) | None => turn.path == *entry,
+        let belongs = |ticket: &&Ticket| match moves_as_one(cluster, &ticket.path) {
+            Some(whole) if !ticket.yields => whole == *entry,
+            Some(_) | None => ticket.path == *entry,
         };
         if supervisor.is_none() {
             return self.to_leave.get(entry).filter(belongs).cloned().into_iter().collect();
         }
         entries_within(&self.to_leave, entry)
-            .map(|(_, turn)| turn)
+            .map(|(_, ticket)| ticket)
             .filter(belongs)
             .take(most)
             .cloned()
@@ -173,7 +173,7 @@ impl Index {
 
     /// The children and groups at and below `top` that wait for free slots.
     fn due_within<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Ticket> {
-        entries_within(&self.due, top).map(|(_, turn)| turn)
+        entries_within(&self.due, top).map(|(_, ticket)| ticket)
     }
 
     /// Whether nothing waits for a node or for a move, both before and after these members changed. This is the usual
@@ -194,20 +194,20 @@ impl Index {
         // Update children before their supervisors, because a colocated supervisor's entry depends on those below it.
         for path in affected.iter().rev() {
             match due_order(cluster, path) {
-                Some(order) => _ = self.due.insert(path.clone(), turn(cluster, path, order)),
+                Some(order) => _ = self.due.insert(path.clone(), ticket(cluster, path, order)),
                 None if self.due.contains_key(path) => _ = self.due.remove(path),
                 None => {}
             }
             self.colocated.set(cluster, path, self.due.get(path));
-            match turn_to_leave(cluster, path) {
-                Some(turn) => _ = self.to_leave.insert(path.clone(), turn),
+            match ticket_to_leave(cluster, path) {
+                Some(ticket) => _ = self.to_leave.insert(path.clone(), ticket),
                 None if self.to_leave.contains_key(path) => _ = self.to_leave.remove(path),
                 None => {}
             }
             self.leaving.set(path, self.leaving_entry(cluster, path));
 
             self.waiting.set(path, self.waiting_entry(cluster, path));
-            let turn = || Ticket {
+            let ticket = || Ticket {
                 yields: false,
                 order: 0,
                 path: path.clone(),
@@ -218,7 +218,7 @@ impl Index {
                     .placement
                     .apart()
                     .contains(path)
-                    .then(|| (turn(), PlacementRequest::to_gather(cluster, path))),
+                    .then(|| (ticket(), PlacementRequest::to_gather(cluster, path))),
             );
         }
     }
@@ -229,13 +229,13 @@ impl Index {
             return overflow.entry(path);
         }
         let waiters = self.waiters(cluster, path);
-        let turn = Ticket {
+        let ticket = Ticket {
             path: path.clone(),
             ..*waiters.first()?
         };
         match stays_with(cluster, path) {
-            None => Some((turn, vec![PlacementRequest::to_start(cluster, path)])),
-            Some(by) if by == *path => Some((turn, PlacementRequest::to_start_together(cluster, path, &waiters))),
+            None => Some((ticket, vec![PlacementRequest::to_start(cluster, path)])),
+            Some(by) if by == *path => Some((ticket, PlacementRequest::to_start_together(cluster, path, &waiters))),
             Some(_) => None,
         }
     }
@@ -251,7 +251,7 @@ impl Index {
             usize::MAX
         };
         let leavers = self.leavers(cluster, path, most);
-        let turn = Ticket {
+        let ticket = Ticket {
             path: path.clone(),
             ..*leavers.first()?
         };
@@ -264,11 +264,11 @@ impl Index {
         };
         let moving: Vec<Path> = leavers
             .into_iter()
-            .filter(|turn| !turn.yields)
-            .map(|turn| turn.path)
+            .filter(|ticket| !ticket.yields)
+            .map(|ticket| ticket.path)
             .filter(goes_on)
             .collect();
-        Some((turn, vec![PlacementRequest::of_all(cluster, &moving)]))
+        Some((ticket, vec![PlacementRequest::of_all(cluster, &moving)]))
     }
 
     fn update_trials(&mut self, path: &Path, mailbox: Option<&Mailbox>) {
@@ -295,7 +295,7 @@ fn due_order(cluster: &Cluster, path: &Path) -> Option<u64> {
 
 /// The sort key of a waiting child or group in the placement queue. Children whose node was lost, and their groups, go
 /// before all others.
-pub(crate) fn turn(cluster: &Cluster, path: &Path, order: u64) -> Ticket {
+pub(crate) fn ticket(cluster: &Cluster, path: &Path, order: u64) -> Ticket {
     let was_lost = |path: &Path| lost_node(cluster, path).is_some();
     let goes_first = was_lost(path) || processes_to_start(cluster, path).iter().any(was_lost);
     Ticket {
@@ -317,7 +317,7 @@ pub(crate) fn lost_node<'a>(cluster: &'a Cluster, path: &Path) -> Option<&'a Nod
 /// The sort key of a run in the queue of runs that must leave a drained node, or `None` if it is not in that queue.
 /// Runs nearer to the root go first. Temporary runs come last, because they do not move, and are stopped once the rest
 /// of their group leaves.
-fn turn_to_leave(cluster: &Cluster, path: &Path) -> Option<Ticket> {
+fn ticket_to_leave(cluster: &Cluster, path: &Path) -> Option<Ticket> {
     let run = cluster.run(path).filter(|run| run.stopping.is_none())?;
     cluster.nodes.get(&run.node).filter(|node| node.drained)?;
     if is_taken_down_with(cluster, path) || leaves_in_turn(cluster, path, run) {
@@ -371,7 +371,7 @@ impl Transition<'_> {
             index
                 .due_within(top)
                 .chain(index.apart.within(top))
-                .map(|turn| turn.path.clone()),
+                .map(|ticket| ticket.path.clone()),
         );
     }
 

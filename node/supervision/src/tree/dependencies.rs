@@ -181,9 +181,9 @@ impl Dispatcher<'_, '_> {
                     self.change.cluster.dependency_waits.first_in_line(at)?
                 }
             };
-            let turn = not_before.max(wait.opens);
-            if turn > now || self.change.is_step_over() {
-                return Some(turn.max(now + NEXT_STEP));
+            let start = not_before.max(wait.opens);
+            if start > now || self.change.is_step_over() {
+                return Some(start.max(now + NEXT_STEP));
             }
             self.change.count_work(CHILD);
             if self.missing(&child).is_some() {

@@ -61,6 +61,6 @@ pub(crate) fn retry_failed_below(change: &mut Transition<'_>, top: &Path) -> Vec
 pub(super) fn start_if_wanted(change: &mut Transition<'_>, path: &Path) {
     let parent = path.parent().and_then(|parent| change.cluster.supervisor(&parent));
     if parent.is_some_and(Supervisor::is_up) && is_startable(&change.cluster, path) {
-        change.start_in_turn(path);
+        change.start_in_order(path);
     }
 }

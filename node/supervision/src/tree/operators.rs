@@ -73,7 +73,7 @@ impl Transition<'_> {
         self.member(path).let_run(|then| matches!(then, Then::Down(_)));
         if parent_up && self.member(path).is_down() {
             self.forgive(path);
-            self.start_in_turn(path);
+            self.start_in_order(path);
             self.end_delay_of_group(path);
         }
         self.event(
@@ -237,7 +237,7 @@ impl Transition<'_> {
                     self.stop_waiting(path);
                     self.wait_for_node(path, Duration::ZERO);
                 }
-                ProcessPhase::Down(_) => self.start_in_turn(path),
+                ProcessPhase::Down(_) => self.start_in_order(path),
             },
             Body::Supervisor(supervisor) => match &supervisor.phase {
                 SupervisorPhase::Up { .. } | SupervisorPhase::Stopping { .. } => {
@@ -248,7 +248,7 @@ impl Transition<'_> {
                     self.event(EventKind::TreeCleared, Some(path), None, text);
                     self.start(path);
                 }
-                SupervisorPhase::Down(_) => self.start_in_turn(path),
+                SupervisorPhase::Down(_) => self.start_in_order(path),
                 SupervisorPhase::Delayed { .. } => self.start(path),
             },
         }

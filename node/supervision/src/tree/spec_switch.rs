@@ -27,7 +27,7 @@ impl Transition<'_> {
             for path in postponed {
                 let parent = path.parent().and_then(|parent| self.cluster.supervisor(&parent));
                 if parent.is_some_and(Supervisor::is_up) && is_startable(&self.cluster, &path) {
-                    self.start_in_turn(&path);
+                    self.start_in_order(&path);
                 }
             }
         }

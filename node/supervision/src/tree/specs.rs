@@ -324,7 +324,7 @@ impl Transition<'_> {
                 .member(below)
                 .is_some_and(|member| is_down_for(member, DownReason::Supervisor));
             if waits && self.cluster.supervisor(path).is_some_and(Supervisor::is_up) {
-                self.start_in_turn(below);
+                self.start_in_order(below);
             }
         }
         self.agenda.add(FollowUp::ReviewMember(path.clone()));

@@ -246,9 +246,9 @@ impl Transition<'_> {
         // Nothing else would start it again, so the code below does.
         let is_wanted = path.parent().is_some_and(|parent| self.supervisor(&parent).is_up());
         match then {
-            Then::Down(DownReason::Supervisor) if is_wanted => self.start_in_turn(path),
+            Then::Down(DownReason::Supervisor) if is_wanted => self.start_in_order(path),
             Then::Down(reason) => self.set_down(path, reason),
-            Then::Restart => self.start_in_turn(path),
+            Then::Restart => self.start_in_order(path),
             Then::Fail(cause) => self.failed(path, cause, was_up),
             Then::End(cause) => self.ended(path, cause, was_up),
         }

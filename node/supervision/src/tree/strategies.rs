@@ -159,7 +159,7 @@ impl Transition<'_> {
     }
 
     /// Starts a member that is down. In a group, the member waits until the members before it have started.
-    pub fn start_in_turn(&mut self, path: &Path) {
+    pub fn start_in_order(&mut self, path: &Path) {
         let restarts_later = self.cluster.follows(JOIN_GROUP_RESTART) && is_taken_down(&self.cluster, path);
         let Some(parent) = path
             .parent()

@@ -13,7 +13,7 @@ use pando_supervision::cluster::{
 
 use super::{Broken, processes};
 
-/// Whether a member is down only until its turn.
+/// Whether a member is down only until earlier members have started.
 pub(super) fn waits_for_earlier_members(cluster: &Cluster, path: &Path) -> bool {
     let above = path.parent().and_then(|parent| cluster.supervisor(&parent));
     is_startable(cluster, path) && above.is_some_and(Supervisor::is_up)
@@ -56,7 +56,9 @@ pub(super) fn only_members_of_a_starting_group_wait_for_earlier_members(cluster:
     {
         let above = path.parent().and_then(|parent| cluster.supervisor(&parent));
         if above.and_then(Supervisor::group) == Some(&Group::Settled) && cluster.awaited_removal(path).is_none() {
-            return Err(format!("{path} waits for its turn, and its supervisor starts nothing"));
+            return Err(format!(
+                "{path} waits for earlier members, and its supervisor starts nothing"
+            ));
         }
     }
     Ok(())
@@ -81,9 +83,7 @@ pub(super) fn a_group_that_is_not_settled_waits_for_a_member(cluster: &Cluster) 
                 let mut children = supervisor.children.iter().map(|id| path.child(id));
                 match children.find(|child| !is_settled(cluster, child)) {
                     Some(first) if is_startable(cluster, &first) && cluster.awaited_removal(&first).is_none() => {
-                        return Err(format!(
-                            "{path} starts its group, and {first} was not started in its turn"
-                        ));
+                        return Err(format!("{path} starts its group, and {first} was not started in order"));
                     }
                     Some(_) => {}
                     None => return Err(format!("{path} starts its group, and all of it is ready")),
@@ -242,7 +242,7 @@ pub(super) fn no_group_is_pending_while_all_of_it_fits_a_drained_node_it_goes_ba
     Ok(())
 }
 
-/// Who would go back to its drained node, and waits for its turn until the child or group at `path` is ready, all of which fits there
+/// Who would go back to its drained node, and waits until the child or group at `path` is ready, all of which fits there
 /// too: however deep it lies in a group that starts its members in turn, before the one that waits.
 pub(super) fn waits_with_a_way_back_for(cluster: &Cluster, path: &Path) -> Option<Path> {
     let starting = match cluster.process(path) {

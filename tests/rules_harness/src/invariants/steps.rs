@@ -65,7 +65,7 @@ const ALL: [(&str, StepInvariant); 29] = [
         "only what came to its own end ends its supervisor",
         only_what_came_to_its_own_end_ends_its_supervisor,
     ),
-    ("members of a group start in turn", members_of_a_group_start_in_turn),
+    ("members of a group start in order", members_of_a_group_start_in_order),
     (
         "generations of a group never overlap",
         generations_of_a_group_never_overlap,
@@ -466,8 +466,8 @@ fn came_to_its_own_end(before: &Cluster, after: &Cluster, path: &Path) -> Option
     (was_ending || !is_group).then_some(true)
 }
 
-/// One that was down until its turn and runs now: everything before it is settled.
-fn members_of_a_group_start_in_turn(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
+/// One that was waiting for earlier members and runs now: everything before it is settled.
+fn members_of_a_group_start_in_order(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
     for (path, member) in &after.members {
         let Some(parent) = path.parent() else { continue };
         let Some(above) = after.supervisor(&parent).filter(|above| above.strategy.is_group()) else {
@@ -705,7 +705,7 @@ fn a_drained_node_is_given_no_work(before: &Cluster, after: &Cluster) -> Result<
 /// one, or to any where others are on this one that the child stays together with.
 fn has_to_be_beside(before: &Cluster, after: &Cluster, path: &Path, node: &NodeName) -> bool {
     let goes_back_to = |other: &Path| {
-        // Where the room there decided that all start, one may find another node when it is its turn.
+        // Where the room there decided that all start, one may find another node when it starts.
         let places =
             [before, after].map(|cluster| cluster.process(other).and_then(|process| process.reservation.as_ref()));
         let kept = places.into_iter().flatten().map(|place| &place.node);

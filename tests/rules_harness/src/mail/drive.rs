@@ -38,7 +38,7 @@ enum Trouble {
 pub fn run(seed: u64, actions: usize) -> Result<MailboxModel, String> {
     match seed % 8 {
         5 if seed % 16 == 5 => return one_outage_counts_once(seed),
-        5 => return nodes_are_lost_in_turn(seed),
+        5 => return nodes_are_lost_one_by_one(seed),
         6 => return an_outage_costs_one_message_a_minute(seed, false),
         7 => return an_outage_costs_one_message_a_minute(seed, true),
         _ => {}
@@ -115,7 +115,7 @@ pub fn play(seed: u64, actions: usize) -> Result<MailSim, String> {
 
 /// Nodes are lost one at a time, each back before the next, and no message does harm: so none is set aside, and once all is well
 /// they are done as quickly as any others.
-fn nodes_are_lost_in_turn(seed: u64) -> Result<MailboxModel, String> {
+fn nodes_are_lost_one_by_one(seed: u64) -> Result<MailboxModel, String> {
     const MESSAGES: usize = 150;
     let mut rng = SeededRng::new(seed);
     let health = Health {

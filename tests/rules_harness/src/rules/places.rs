@@ -533,7 +533,7 @@ fn a_delay_goes_along_to_another_node(step: Step<'_>, applied: &Applied) -> Resu
     Ok(())
 }
 
-/// Whether a supervisor above started in this step, and what is below it with it, or in its turn.
+/// Whether a supervisor above started in this step, and what is below it with it, or in order.
 fn started_anew(applied: &Applied, path: &Path) -> bool {
     let is_above = |above: &Path| path.is_within(above) && path != above;
     let is_start =

@@ -12,19 +12,19 @@ async fn slow_clients_lose_their_permits_and_only_reads_that_have_not_begun_are_
     let reads = LongReads::default();
     let began = Instant::now();
     for _ in 0..TRANSFERS {
-        tokio::spawn(reads.turn(began).await.during(pending::<()>()));
+        tokio::spawn(reads.permit(began).await.during(pending::<()>()));
     }
-    let mut turns = Vec::new();
+    let mut permits = Vec::new();
     for _ in 0..TRANSFERS {
-        turns.push(reads.turn_for_log().await.unwrap());
+        permits.push(reads.permit_for_log().await.unwrap());
     }
-    assert_eq!(began.elapsed(), TRANSFER_TURN);
+    assert_eq!(began.elapsed(), PERMIT_LASTS);
     assert_eq!(
-        reads.turn_for_log().await.err(),
+        reads.permit_for_log().await.err(),
         Some(Busy("it is sending too many large answers".into()))
     );
-    assert_eq!(began.elapsed(), TRANSFER_TURN + QUEUE_LIMIT);
-    assert_eq!(reads.turn(began).await.during(async { "sent" }).await, "sent");
+    assert_eq!(began.elapsed(), PERMIT_LASTS + QUEUE_LIMIT);
+    assert_eq!(reads.permit(began).await.during(async { "sent" }).await, "sent");
 }
 
 #[test]

@@ -76,7 +76,7 @@ async fn apply(request: ApiRequest, body: Body) -> ApiResult {
     let (text, _reserved) = request.body(body, spec_file::MAX_FILE as usize).await?;
     let mut spec = request
         .api
-        .in_turn(move || spec_file::read_from("spec", None, &text[..]))
+        .in_read_queue(move || spec_file::read_from("spec", None, &text[..]))
         .await??;
     if spec.name != tree {
         return Err(ProblemKind::BadSpec.because(format!(

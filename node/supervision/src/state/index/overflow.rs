@@ -21,9 +21,9 @@ use crate::state::subtree::{upwards, within};
 pub(crate) struct Colocated(OrdMap<Path, RequestQueue>);
 
 impl Colocated {
-    /// Replaces a member's entry in the queue of its colocated supervisor. `turn` is the member's position in the
+    /// Replaces a member's entry in the queue of its colocated supervisor. `ticket` is the member's position in the
     /// queue, or `None` if it does not wait.
-    pub(super) fn set(&mut self, cluster: &Cluster, path: &Path, turn: Option<&Ticket>) {
+    pub(super) fn set(&mut self, cluster: &Cluster, path: &Path, ticket: Option<&Ticket>) {
         let holds = |by: &Path| self.0.get(by).is_some_and(|queue| queue.contains(path));
         if !self.0.is_empty()
             && let Some(by) = upwards(path).find(holds)
@@ -34,7 +34,7 @@ impl Colocated {
                 self.0.remove(&by);
             }
         }
-        if let Some(turn) = turn
+        if let Some(ticket) = ticket
             && let Some(by) = stays_with(cluster, path)
         {
             let is_plain = cluster.process(path).is_some() && is_to_run(cluster, path);
@@ -46,7 +46,7 @@ impl Colocated {
             self.0
                 .entry(by)
                 .or_default()
-                .set(path, Some((turn.clone(), vec![request])));
+                .set(path, Some((ticket.clone(), vec![request])));
         }
     }
 

@@ -35,22 +35,22 @@ impl RequestQueue {
     /// Replaces the entry of a member; `None` removes it.
     pub(super) fn set(&mut self, path: &Path, entry: Option<(Ticket, Vec<PlacementRequest>)>) {
         self.remove(path);
-        let Some((turn, requests)) = entry else { return };
+        let Some((ticket, requests)) = entry else { return };
         let mut shared = Vec::with_capacity(requests.len());
         for request in requests {
             let request = self
                 .lines
                 .get_key_value(&request)
                 .map_or_else(|| Arc::new(request), |(known, _)| known.clone());
-            self.lines.entry(request.clone()).or_default().insert(turn.clone());
+            self.lines.entry(request.clone()).or_default().insert(ticket.clone());
             shared.push(request);
         }
-        self.entries.insert(path.clone(), (turn, shared));
+        self.entries.insert(path.clone(), (ticket, shared));
     }
 
     fn remove(&mut self, path: &Path) {
         // Look the key up before removing it, because `remove` copies parts of a shared map even for a missing key.
-        let Some((turn, requests)) = self.entries.get(path).cloned() else {
+        let Some((ticket, requests)) = self.entries.get(path).cloned() else {
             return;
         };
         self.entries.remove(path);
@@ -58,7 +58,7 @@ impl RequestQueue {
             let Some(line) = self.lines.get_mut(&request) else {
                 continue;
             };
-            line.remove(&turn);
+            line.remove(&ticket);
             if line.is_empty() {
                 self.lines.remove(&request);
             }
@@ -79,7 +79,7 @@ impl RequestQueue {
 
     /// The entries at and below `top`.
     pub fn within<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = &'a Ticket> {
-        entries_within(&self.entries, top).map(|(_, (turn, _))| turn)
+        entries_within(&self.entries, top).map(|(_, (ticket, _))| ticket)
     }
 
     /// Begins an iteration over the waiting members in queue order. It skips the members for which no node has enough
@@ -158,14 +158,14 @@ impl Pass {
     }
 
     /// Makes the iteration yield this entry even if too few slots seem to be free for it.
-    pub fn include(&mut self, turn: &Ticket) {
-        self.heads.insert((turn.clone(), None));
+    pub fn include(&mut self, ticket: &Ticket) {
+        self.heads.insert((ticket.clone(), None));
     }
 
     /// The next entry whose request is met now.
     pub fn next(&mut self, cluster: &Cluster) -> Option<Path> {
         loop {
-            let (turn, request) = self.heads.pop_first()?;
+            let (ticket, request) = self.heads.pop_first()?;
             if let Some(request) = request {
                 let narrowed = self.node.as_ref().map(|node| request.only_on(node));
                 if !narrowed.as_ref().unwrap_or(&request).is_met(cluster) {
@@ -174,11 +174,11 @@ impl Pass {
                 let next = self
                     .lines
                     .get(&request)
-                    .and_then(|line| line.range((Excluded(turn.clone()), Unbounded)).next());
+                    .and_then(|line| line.range((Excluded(ticket.clone()), Unbounded)).next());
                 self.heads.extend(next.map(|next| (next.clone(), Some(request))));
             }
-            if self.last.replace(turn.clone()).as_ref() != Some(&turn) {
-                return Some(turn.path);
+            if self.last.replace(ticket.clone()).as_ref() != Some(&ticket) {
+                return Some(ticket.path);
             }
         }
     }

@@ -199,11 +199,11 @@ async fn leader_goes(fate: &Fate) -> Result<Value> {
 }
 
 async fn publish_steadily(context: Context, stream: String, confirmed: Seen, ends: Instant) {
-    let mut turn = interval(EVERY);
-    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = interval(EVERY);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut under_way, mut next) = (JoinSet::new(), 0);
     while Instant::now() < ends {
-        turn.tick().await;
+        ticks.tick().await;
         while under_way.try_join_next().is_some() {}
         if under_way.len() > UNDER_WAY {
             sleep(Duration::from_millis(1)).await;

@@ -213,21 +213,21 @@ struct Publisher {
     queue: String,
     confirmed: Seen,
     ends: Instant,
-    turn: Interval,
+    ticks: Interval,
     next: u64,
     again: VecDeque<u64>,
 }
 
 impl Publisher {
     fn new(urls: Vec<String>, queue: String, confirmed: Seen, ends: Instant) -> Self {
-        let mut turn = interval(EVERY);
-        turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = interval(EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             urls,
             queue,
             confirmed,
             ends,
-            turn,
+            ticks,
             next: 0,
             again: VecDeque::new(),
         }
@@ -270,7 +270,7 @@ impl Publisher {
                         return;
                     }
                 },
-                _ = self.turn.tick(), if may_send => {
+                _ = self.ticks.tick(), if may_send => {
                     let number = self.again.pop_front().unwrap_or_else(|| {
                         self.next += 1;
                         self.next - 1

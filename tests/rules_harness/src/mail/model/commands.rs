@@ -122,14 +122,14 @@ impl MailboxModel {
                 if chosen.len() as u64 != moved {
                     return Err(format!("{moved} were redriven, expected {chosen:?}"));
                 }
-                for (turn, number) in (0..).zip(chosen) {
+                for (index, number) in (0..).zip(chosen) {
                     let Some(entry) = self.entries.get_mut(&number) else {
                         continue;
                     };
                     entry.begin_life();
                     let begins = rate
-                        .filter(|_| turn > 0)
-                        .map(|rate| now + Duration::from_secs(1) * turn / rate);
+                        .filter(|_| index > 0)
+                        .map(|rate| now + Duration::from_secs(1) * index / rate);
                     entry.delay = begins.filter(|begins| *begins > now).map(|begins| (begins, begins));
                     self.reach("redriven");
                 }

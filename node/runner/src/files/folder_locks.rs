@@ -17,12 +17,12 @@ pub(super) enum StepLength {
     Long,
 }
 
-pub(super) struct FolderTurns {
+pub(super) struct FolderLocks {
     locks: std::sync::Mutex<BTreeMap<String, Weak<Mutex<()>>>>,
     threads: [Arc<Semaphore>; 2],
 }
 
-impl Default for FolderTurns {
+impl Default for FolderLocks {
     fn default() -> Self {
         Self {
             locks: Default::default(),
@@ -31,11 +31,11 @@ impl Default for FolderTurns {
     }
 }
 
-impl FolderTurns {
-    /// Waits for the turn in a folder, which lasts until the result is dropped.
+impl FolderLocks {
+    /// Waits for the lock of a folder, which is held until the result is dropped.
     pub async fn take(&self, folder: &str, length: StepLength) -> impl Send + use<> {
-        let turn = self.lock_of(folder).lock_owned().await;
-        (turn, self.threads[length as usize].clone().acquire_owned().await)
+        let lock = self.lock_of(folder).lock_owned().await;
+        (lock, self.threads[length as usize].clone().acquire_owned().await)
     }
 
     fn lock_of(&self, folder: &str) -> Arc<Mutex<()>> {
@@ -55,13 +55,13 @@ mod tests {
 
     #[test]
     fn a_short_step_waits_only_for_its_own_folder() {
-        let turns = FolderTurns::default();
-        let take = |folder: &str, length| turns.take(folder, length).now_or_never();
+        let folder_locks = FolderLocks::default();
+        let take = |folder: &str, length| folder_locks.take(folder, length).now_or_never();
         let slow = Vec::from_iter((0..AT_ONCE).map(|worker| take(&format!("web/{worker}"), StepLength::Long).unwrap()));
         assert!((0..100).all(|other| take(&format!("edge/{other}"), StepLength::Short).is_some()));
         assert!(take("web/1", StepLength::Short).is_none());
         drop(slow);
         assert!(take("web/1", StepLength::Short).is_some());
-        assert_eq!(turns.locks.lock().unwrap().len(), 1);
+        assert_eq!(folder_locks.locks.lock().unwrap().len(), 1);
     }
 }
