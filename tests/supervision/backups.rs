@@ -465,7 +465,7 @@ fn every_tree_of_generated_sequences_can_be_restored_alone_with_its_messages() {
                 for (at, mailbox) in saved
                     .mail
                     .iter()
-                    .filter(|(at, one)| at.tree() == *tree && one.sweeps.is_empty())
+                    .filter(|(at, one)| at.tree() == *tree && one.chores.is_empty())
                 {
                     let count = |one: &Mailbox| one.messages.len() + one.dead.len();
                     assert_eq!(world.sim.cluster.mailbox(at).map_or(0, count), count(mailbox), "{at}");

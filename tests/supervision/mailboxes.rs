@@ -15,7 +15,7 @@ use pando_rules_harness::mail::sim::{asker, at};
 use pando_rules_harness::mail::story::Story;
 use pando_rules_harness::rules::specs::{ms, path};
 use pando_supervision::desired::desired;
-use pando_supervision::instrumentation::with_sweeps_of;
+use pando_supervision::instrumentation::with_chore_batch;
 use pando_supervision::mail::report;
 use pando_supervision::parts::Part;
 use pando_supervision::{Cluster, Command, EventKind, Stamp, apply};
@@ -488,7 +488,7 @@ fn a_tree_that_is_being_deleted_can_still_purge_its_messages() {
 /// Runs the steps of an operation on all messages, each checked by the model. Returns how many messages are left after each.
 fn left_by_step(story: &mut Story) -> Vec<usize> {
     let mut left = vec![story.mailbox().messages.len()];
-    while story.sim.mailbox().is_some_and(|mailbox| !mailbox.sweeps.is_empty()) {
+    while story.sim.mailbox().is_some_and(|mailbox| !mailbox.chores.is_empty()) {
         story.sim.advance(ms(1)).expect("it holds");
         left.push(story.sim.mailbox().map_or(0, |mailbox| mailbox.messages.len()));
     }
@@ -611,7 +611,7 @@ fn a_lower_attempt_limit_is_applied_in_steps_and_no_affected_message_is_delivere
 
 #[test]
 fn a_purge_in_steps_finishes_although_new_messages_arrive_faster() {
-    with_sweeps_of(1, || {
+    with_chore_batch(1, || {
         let mut story = Story::new(&["n1"], 1, |_| {});
         story.change(Change::Pause(at())).expect("it is paused");
         story.send(20);
@@ -631,7 +631,7 @@ fn a_purge_in_steps_finishes_although_new_messages_arrive_faster() {
 #[test]
 fn a_mailbox_that_is_reopened_while_it_closes_keeps_its_remaining_messages() {
     for (leftover, dead, purged) in [(Leftover::DeadLetter, 2, 0), (Leftover::Purge, 1, 1)] {
-        with_sweeps_of(1, || {
+        with_chore_batch(1, || {
             let mut story = Story::new(&["n1"], 1, |_| {});
             story.send(1);
             story.say(1, Word::Rejected { error: "no".into() });
@@ -641,7 +641,7 @@ fn a_mailbox_that_is_reopened_while_it_closes_keeps_its_remaining_messages() {
             story.change(delete).expect("it goes");
             story.sim.apply_wanted().expect("it holds");
             story.send(1);
-            while !story.mailbox().sweeps.is_empty() {
+            while !story.mailbox().chores.is_empty() {
                 story.advance(ms(1));
             }
             let row = story.row();
@@ -656,7 +656,7 @@ fn a_mailbox_that_is_reopened_while_it_closes_keeps_its_remaining_messages() {
 
 #[test]
 fn a_lower_attempt_limit_is_applied_to_the_end_after_a_mailbox_is_closed_and_reopened() {
-    with_sweeps_of(1, || {
+    with_chore_batch(1, || {
         let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.max_attempts = Attempts::Limited(5));
         story.send(4);
         story.change(Change::Pause(at())).expect("it is paused");
@@ -665,7 +665,7 @@ fn a_lower_attempt_limit_is_applied_to_the_end_after_a_mailbox_is_closed_and_reo
         let delete = Change::DeleteLeaving("w".parse().expect("a name"), Leftover::DeadLetter);
         story.change(delete).expect("it goes");
         story.sim.apply_wanted().expect("it holds");
-        while !story.mailbox().sweeps.is_empty() {
+        while !story.mailbox().chores.is_empty() {
             story.advance(ms(1));
         }
         assert_eq!(

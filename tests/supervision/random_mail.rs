@@ -89,7 +89,7 @@ const REACHED: [&str; 29] = [
     "several suspected",
     "sick",
     "survived without messages",
-    "swept in steps",
+    "a chore in steps",
     "two payers",
     "well again",
 ];

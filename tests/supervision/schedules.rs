@@ -12,7 +12,7 @@ use pando_protocol::timestamp;
 use pando_rules_harness::invariants;
 use pando_rules_harness::rules::replay::restore;
 use pando_rules_harness::rules::specs::{path, written};
-use pando_supervision::mail::{SWEPT_AT_ONCE, report};
+use pando_supervision::mail::{CHORE_BATCH, report};
 use pando_supervision::state::schedules::NextTime;
 use pando_supervision::{Cluster, Command, Done, EventKind, Outcome, RULES, Stamp, apply, backup};
 
@@ -109,8 +109,8 @@ impl Leader {
     }
 
     fn due(&self) -> Option<Command> {
-        let is_sweeping = self.cluster.mail.values().any(|mailbox| !mailbox.sweeps.is_empty());
-        due_command(&self.cluster, self.wall, JobHold::default(), || false).or(is_sweeping.then_some(Command::Tick))
+        let has_chores = self.cluster.mail.values().any(|mailbox| !mailbox.chores.is_empty());
+        due_command(&self.cluster, self.wall, JobHold::default(), || false).or(has_chores.then_some(Command::Tick))
     }
 
     /// Sets the clock to each of these times, and does what is due then.
@@ -205,7 +205,7 @@ fn an_id_is_taken_until_its_message_is_cancelled() {
 
 #[test]
 fn removing_a_mailbox_loses_no_scheduled_message_silently() {
-    let count = SWEPT_AT_ONCE + 1;
+    let count = CHORE_BATCH + 1;
     for (leftover, dead) in [(Leftover::DeadLetter, Some(count)), (Leftover::Purge, None)] {
         let mut leader = Leader::with(HOURLY);
         leader.send(vec![NewMessage::of("x"); count], "09:00").unwrap();

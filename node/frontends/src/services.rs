@@ -215,8 +215,8 @@ async fn follow_routes(forwarder: &Arc<Forwarder>) {
     let mut routes = forwarder.routes.clone();
     let mut inherited = forwarder.handover.take_sockets();
     let mut listening = BTreeMap::<_, AbortOnDropHandle<()>>::new();
-    let mut sweeps = interval(SPARE_FOR);
-    sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut cleanups = interval(SPARE_FOR);
+    cleanups.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let wanted: Vec<_> = routes
             .borrow_and_update()
@@ -247,7 +247,7 @@ async fn follow_routes(forwarder: &Arc<Forwarder>) {
         }
         tokio::select! {
             changed = routes.changed() => if changed.is_err() { return },
-            _ = sweeps.tick(), if !listening.is_empty() || !forwarder.spare.is_empty() => forwarder.spare.close_old(),
+            _ = cleanups.tick(), if !listening.is_empty() || !forwarder.spare.is_empty() => forwarder.spare.close_old(),
         }
     }
 }

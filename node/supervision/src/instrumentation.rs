@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 thread_local! {
     static VISITS: Cell<u64> = const { Cell::new(0) };
-    static SWEPT: Cell<usize> = const { Cell::new(SWEPT_AT_ONCE) };
+    static BATCH: Cell<usize> = const { Cell::new(CHORE_BATCH) };
 }
 
 /// Counts one visit by the rules to a member, a worker, a dead letter or an entry of a queue.
@@ -21,20 +21,20 @@ pub fn visits() -> u64 {
 }
 
 /// The most messages that a bulk operation on a mailbox, such as a purge, handles in one log entry. A test can lower
-/// this for its thread with [`with_sweeps_of`].
-pub fn swept_at_once() -> usize {
-    if cfg!(instrumented) { SWEPT.get() } else { SWEPT_AT_ONCE }
+/// this for its thread with [`with_chore_batch`].
+pub fn chore_batch() -> usize {
+    if cfg!(instrumented) { BATCH.get() } else { CHORE_BATCH }
 }
 
 /// Runs `body` while bulk operations on mailboxes, such as a purge, handle at most `messages` per log entry. A test
 /// then needs only a few messages to make such an operation span several entries.
-pub fn with_sweeps_of<T>(messages: usize, body: impl FnOnce() -> T) -> T {
-    let before = SWEPT.replace(messages);
+pub fn with_chore_batch<T>(messages: usize, body: impl FnOnce() -> T) -> T {
+    let before = BATCH.replace(messages);
     let result = body();
-    SWEPT.set(before);
+    BATCH.set(before);
     result
 }
 
 /// The most messages that a bulk operation on a mailbox, such as a purge, handles in one log entry. That takes each
 /// voter a few milliseconds. The remaining messages wait for the next entry.
-pub const SWEPT_AT_ONCE: usize = 1_000;
+pub const CHORE_BATCH: usize = 1_000;

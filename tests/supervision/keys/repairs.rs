@@ -53,7 +53,7 @@ fn a_mailbox_that_is_full_of_state_admits_one_waiting_message_for_each_such_key(
 fn deleting_all_states_keeps_the_queues_between_them() {
     let mut actors = Actors::new("mailbox = {}");
     actors.0.change(Change::Pause(path(WORKER)));
-    let count = pando_supervision::mail::SWEPT_AT_ONCE + 10;
+    let count = pando_supervision::mail::CHORE_BATCH + 10;
     let states: Vec<_> = (0..count).map(|number| (format!("k{number}"), "7".into())).collect();
     for states in states.chunks(100) {
         actors.0.change(Change::SetStates {

@@ -9,7 +9,7 @@ use pando_protocol::message::Change;
 use pando_protocol::schedule::{ScheduleRow, SendTime};
 use pando_protocol::spec::{Missed, ScheduleSpec};
 use pando_supervision::Command;
-use pando_supervision::mail::{Chore, Content, Mailbox, MessageLabel, Sweep};
+use pando_supervision::mail::{Chore, ChoreProgress, Content, Mailbox, MessageLabel};
 use pando_supervision::parts::Part;
 use pando_supervision::state::schedules::{NextTime, Schedule, ScheduleId, SchedulePosition, ScheduleStep, StepReason};
 
@@ -52,8 +52,8 @@ pub fn command() -> Command {
 }
 
 pub fn parts(mailbox: Path) -> [Part; 4] {
-    let sweeps = [Chore::CancelScheduled, Chore::SetAsideScheduled]
-        .map(|chore| (chore, Sweep::default()))
+    let chores = [Chore::CancelScheduled, Chore::SetAsideScheduled]
+        .map(|chore| (chore, ChoreProgress::default()))
         .into();
     let schedule = |missed, last| {
         Arc::new(Schedule {
@@ -66,7 +66,7 @@ pub fn parts(mailbox: Path) -> [Part; 4] {
         Part::Mailbox(
             mailbox.clone(),
             Box::new(Mailbox {
-                sweeps,
+                chores,
                 ..Mailbox::default()
             }),
         ),

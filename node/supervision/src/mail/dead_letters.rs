@@ -9,9 +9,9 @@ use pando_protocol::ids::Path;
 use pando_protocol::mail::{DeathKind, Leftover, Letters};
 use pando_protocol::rejection::Rejection;
 
+use super::chores::CLOSED;
 use super::context::Mail;
 use super::sending::any_mailbox;
-use super::sweeps::CLOSED;
 use super::{DeadLetter, FailureRecord, Mailbox, Message, Payer, SenderId, State, Suspicion};
 use crate::command::EventKind;
 use crate::instrumentation::count_visit;
@@ -117,7 +117,7 @@ impl Mail<'_> {
                 why: why.into(),
             });
         }
-        if !mailbox.sweeps.is_empty() {
+        if !mailbox.chores.is_empty() {
             let why = "is being swept: what is done with all that is in it takes a moment, so redrive then";
             return Err(Rejection::WrongState {
                 path: from.clone(),

@@ -45,10 +45,10 @@ impl Mail<'_> {
         choose(self.delivering_mailbox(at)?, &self.tried_elsewhere(at), self.now())
     }
 
-    /// The mailbox at this path, unless it is paused, closed or in the middle of a sweep.
+    /// The mailbox at this path, unless it is paused, closed or in the middle of a chore.
     pub(super) fn delivering_mailbox(&self, at: &Path) -> Option<&Mailbox> {
         let mailbox = self.cluster.mailbox(at)?;
-        (!mailbox.paused && mailbox.closed.is_none() && mailbox.sweeps.is_empty()).then_some(mailbox)
+        (!mailbox.paused && mailbox.closed.is_none() && mailbox.chores.is_empty()).then_some(mailbox)
     }
 
     /// Whether one of the chosen messages has a key, and the node of the chosen worker does not know keys.

@@ -11,7 +11,7 @@ impl Mail<'_> {
     /// may do only a limited amount of work.
     pub(super) fn expire(&mut self, at: &Path) -> bool {
         loop {
-            let mailbox = self.cluster.mailbox(at).filter(|mailbox| mailbox.sweeps.is_empty());
+            let mailbox = self.cluster.mailbox(at).filter(|mailbox| mailbox.chores.is_empty());
             let first = mailbox.and_then(|mailbox| mailbox.queues.expiring.get_min().copied());
             let Some((_, number)) = first.filter(|(time, _)| *time <= self.now()) else {
                 return false;

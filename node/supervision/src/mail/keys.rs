@@ -90,7 +90,7 @@ impl Mail<'_> {
                 limit: MOVED_AT_ONCE as u64,
             });
         }
-        if mailbox.sweeps.contains_key(&Chore::DeleteStates) {
+        if mailbox.chores.contains_key(&Chore::DeleteStates) {
             let why = "is still deleting the state of its keys, so nothing was set: try again in a moment".into();
             return Err(Rejection::WrongState { path: of.clone(), why });
         }
@@ -134,8 +134,8 @@ impl Mail<'_> {
                 return Err(still_runs(from, key, "deleted"));
             }
             let count = mailbox.keys.state_count() as u64;
-            self.mailbox(from).sweep_states();
-            self.sweep(from);
+            self.mailbox(from).begin_deleting_states();
+            self.advance_chores(from);
             self.mail_changed(from);
             return Ok(count);
         };
@@ -182,9 +182,9 @@ impl Mailbox {
     /// That check matters during an upgrade. A running deletion is stored in the replicated state as
     /// `Chore::DeleteStates`, which older voters cannot decode. A cluster with such voters has no states, so it never
     /// stores that value.
-    pub(super) fn sweep_states(&mut self) {
+    pub(super) fn begin_deleting_states(&mut self) {
         if self.keys.state_count() > 0 {
-            self.begin_sweep(Chore::DeleteStates);
+            self.begin_chore(Chore::DeleteStates);
         }
     }
 }

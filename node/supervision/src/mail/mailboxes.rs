@@ -102,12 +102,12 @@ impl Mail<'_> {
         // messages were not checked while it was closed.
         let limits = |spec: &MailboxSpec| (spec.max_attempts, spec.max_crashes, spec.max_node_losses);
         if was_closed || limits(&mailbox.spec) != limits(spec) {
-            mailbox.begin_sweep(Chore::Review);
+            mailbox.begin_chore(Chore::Review);
         }
         mailbox.spec = spec.clone();
         mailbox.closed = None;
         mailbox.recount_free();
-        self.sweep(path);
+        self.advance_chores(path);
         self.mail_changed(path);
     }
 
@@ -121,17 +121,17 @@ impl Mail<'_> {
         mailbox.closed = Some(leftover);
         match leftover {
             Leftover::Purge => {
-                self.end_sweep(path, Chore::SetAside);
-                self.end_sweep(path, Chore::SetAsideScheduled);
+                self.end_chore(path, Chore::SetAside);
+                self.end_chore(path, Chore::SetAsideScheduled);
                 let mailbox = self.mailbox(path);
-                mailbox.begin_sweep(Chore::PurgeWaiting);
-                mailbox.begin_sweep(Chore::PurgeDead);
-                mailbox.sweep_scheduled(Chore::CancelScheduled);
-                mailbox.sweep_states();
+                mailbox.begin_chore(Chore::PurgeWaiting);
+                mailbox.begin_chore(Chore::PurgeDead);
+                mailbox.begin_chore_for_scheduled(Chore::CancelScheduled);
+                mailbox.begin_deleting_states();
             }
             Leftover::DeadLetter | Leftover::Refuse => {
-                mailbox.begin_sweep(Chore::SetAside);
-                mailbox.sweep_scheduled(Chore::SetAsideScheduled);
+                mailbox.begin_chore(Chore::SetAside);
+                mailbox.begin_chore_for_scheduled(Chore::SetAsideScheduled);
             }
         }
         self.event(
@@ -139,7 +139,7 @@ impl Mail<'_> {
             path,
             format!("the mailbox {path} was taken out of its tree"),
         );
-        self.sweep(path);
+        self.advance_chores(path);
         self.mail_changed(path);
     }
 

@@ -38,8 +38,8 @@ impl Mail<'_> {
         let mailbox = self.mailbox(at);
         mailbox.awaits_new_version = false;
         if !mailbox.queues.delayed.is_empty() && mailbox.closed.is_none() {
-            mailbox.begin_sweep(Chore::EndDelays);
-            self.sweep(at);
+            mailbox.begin_chore(Chore::EndDelays);
+            self.advance_chores(at);
         }
         self.allow_last_attempts(at);
     }

@@ -106,7 +106,7 @@ impl Mail<'_> {
     pub fn convict_of_losses(&mut self, messages: &[(Path, u64)]) {
         for (at, number) in messages {
             // The message may have been purged meanwhile, or may have expired and been redriven.
-            let mailbox = self.cluster.mailbox(at).filter(|mailbox| mailbox.sweeps.is_empty());
+            let mailbox = self.cluster.mailbox(at).filter(|mailbox| mailbox.chores.is_empty());
             let message = mailbox.and_then(|mailbox| mailbox.messages.get(*number));
             let waiting = message.filter(|message| matches!(message.state, State::Delayed(_)));
             let losses = waiting.and_then(|message| Some(message.failure_record.as_ref()?.node_losses));
@@ -166,7 +166,7 @@ impl Mail<'_> {
             ..
         } = check;
         let mailbox = self.mailbox(at);
-        let is_open = !mailbox.paused && mailbox.closed.is_none() && mailbox.sweeps.is_empty();
+        let is_open = !mailbox.paused && mailbox.closed.is_none() && mailbox.chores.is_empty();
         let message = &mailbox.messages[*number];
         let is_spent = mailbox.spec.is_spent(message.charged(), message.crashes());
         if !is_open || is_spent || !mailbox.workers[worker].is_ready() {

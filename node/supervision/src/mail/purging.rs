@@ -39,8 +39,8 @@ impl Mail<'_> {
     /// Begins to delete all waiting messages in batches, and returns their number.
     pub fn purge_waiting(&mut self, from: &Path) -> Result<u64, Rejection> {
         let count = any_mailbox(self.cluster, from)?.waiting();
-        self.mailbox(from).begin_sweep(Chore::PurgeWaiting);
-        self.sweep(from);
+        self.mailbox(from).begin_chore(Chore::PurgeWaiting);
+        self.advance_chores(from);
         self.mail_changed(from);
         Ok(count)
     }

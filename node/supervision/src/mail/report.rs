@@ -128,8 +128,12 @@ fn schedule_row(mailbox: &Path, schedule: &Schedule) -> ScheduleRow {
 
 /// Explains to a user why the mailbox delivers nothing, or only slowly. Returns `None` if nothing holds it up.
 fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> {
-    let left: u64 = mailbox.sweeps.values().map(|sweep| sweep.upto - sweep.after).sum();
-    if mailbox.sweeps.contains_key(&Chore::DeleteStates) {
+    let left: u64 = mailbox
+        .chores
+        .values()
+        .map(|progress| progress.upto - progress.after)
+        .sum();
+    if mailbox.chores.contains_key(&Chore::DeleteStates) {
         return Some(format!(
             "the state of its keys is being deleted: {} are left",
             mailbox.keys.state_count()

@@ -61,8 +61,8 @@ impl Mail<'_> {
         let scheduled = &mailbox.scheduled.messages;
         let Some(ids) = ids else {
             let count = mailbox.scheduled.count();
-            self.mailbox(from).sweep_scheduled(Chore::CancelScheduled);
-            self.sweep(from);
+            self.mailbox(from).begin_chore_for_scheduled(Chore::CancelScheduled);
+            self.advance_chores(from);
             self.mail_changed(from);
             return Ok(count);
         };
@@ -117,9 +117,9 @@ impl Mailbox {
     ///
     /// That check matters during an upgrade. A running operation is stored in the replicated state, and older voters
     /// cannot decode this kind. A cluster with such voters has no scheduled messages, so it never stores one.
-    pub(super) fn sweep_scheduled(&mut self, chore: Chore) {
+    pub(super) fn begin_chore_for_scheduled(&mut self, chore: Chore) {
         if self.scheduled.count() > 0 {
-            self.begin_sweep(chore);
+            self.begin_chore(chore);
         }
     }
 

@@ -8,7 +8,7 @@ use pando_protocol::ids::Path;
 
 use super::context::Mail;
 use super::overfull::CHECK_TARGETS_EVERY;
-use super::{IDS_BYTES, IDS_KNOWN_FOR, Mailbox, REPLIES_KEPT_FOR, SWEPT_AT_ONCE};
+use super::{CHORE_BATCH, IDS_BYTES, IDS_KNOWN_FOR, Mailbox, REPLIES_KEPT_FOR};
 use crate::state::cluster::Cluster;
 use crate::state::steps::{CHILD, NEXT_STEP};
 use crate::versions::AUTOMATIC_FOLLOW_UPS;
@@ -78,12 +78,12 @@ impl Mail<'_> {
         mailbox.forget_old(now);
         mailbox.forget_old_results(now);
         let forgotten = before - remembered(mailbox);
-        self.sweep(path);
+        self.advance_chores(path);
         *self.work += CHILD + forgotten;
         // Requeue the messages whose retry delay is over. Many can be due at once, so limit their number per log entry.
         // Requeue none during a bulk operation such as a purge, because nothing is delivered then anyway.
-        let most = if self.mailbox(path).sweeps.is_empty() {
-            SWEPT_AT_ONCE
+        let most = if self.mailbox(path).chores.is_empty() {
+            CHORE_BATCH
         } else {
             0
         };
@@ -129,7 +129,7 @@ impl Mail<'_> {
 impl Mailbox {
     /// Whether the mailbox can be removed: it is closed and empty, and no bulk operation such as a purge is running.
     pub(super) fn is_over(&self) -> bool {
-        self.closed.is_some() && self.is_empty() && self.sweeps.is_empty()
+        self.closed.is_some() && self.is_empty() && self.chores.is_empty()
     }
 
     /// The time at which the mailbox's timer must fire next. `is_unfinished` is set if messages are left to deliver or
@@ -143,7 +143,7 @@ impl Mailbox {
         let result = self.first_result_ends();
         let is_behind =
             self.results.bytes() > self.room_for_results() || result.is_some_and(|end| end + 2 * FORGET_EVERY <= now);
-        let sweep = (is_unfinished || is_behind || !self.sweeps.is_empty()).then_some(soon);
+        let unfinished = (is_unfinished || is_behind || !self.chores.is_empty()).then_some(soon);
         // Wake up when the first retry delay ends. If that has passed, this log entry had too much work to requeue the
         // message, so wake up again soon.
         let retry = self
@@ -179,7 +179,7 @@ impl Mailbox {
             .chain(expiry)
             .chain(overfull_check)
             .chain(retry)
-            .chain(sweep)
+            .chain(unfinished)
             .chain(forget)
             .chain(self.throttle.due())
             .min()

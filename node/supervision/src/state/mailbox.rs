@@ -72,7 +72,7 @@ pub struct Mailbox {
     /// Set if the worker or pool was removed from its tree. The value says what happens to the remaining messages.
     pub closed: Option<Leftover>,
     /// The unfinished bulk operations, such as a purge. Nothing is delivered until they are done.
-    pub sweeps: BTreeMap<Chore, Sweep>,
+    pub chores: BTreeMap<Chore, ChoreProgress>,
     /// The highest message number that this mailbox has used or skipped. New messages get higher ones.
     pub named: u64,
     /// Before version 7 of the rules: how often a worker has crashed while it handled several messages. Each such crash
@@ -783,7 +783,7 @@ pub enum Chore {
 
 /// The progress of a bulk operation on a mailbox, such as a purge, which may take several log entries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sweep {
+pub struct ChoreProgress {
     /// The number of the last message that was visited.
     pub after: u64,
     /// The highest message number that the operation covers.

@@ -234,7 +234,7 @@ impl Timetable {
     /// meanwhile. A cancellation of scheduled messages would miss such a message, and a purge of the queue could delete
     /// it by mistake.
     pub(crate) fn follow(&mut self, path: &Path, mailbox: &mut Mailbox) {
-        let new = if mailbox.sweeps.is_empty() {
+        let new = if mailbox.chores.is_empty() {
             mailbox.scheduled.by_time.get_min().map(|(due, _)| *due)
         } else {
             None

@@ -7,7 +7,7 @@ use imbl::OrdSet;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{DeathKind, Leftover, MAX_FAILURE};
 use pando_supervision::cluster::Cluster;
-use pando_supervision::instrumentation::swept_at_once;
+use pando_supervision::instrumentation::chore_batch;
 use pando_supervision::mail::{
     ATTEMPT_STDERR, ATTEMPTS_KEPT, Chore, DeadLetter, IDS_BYTES, IDS_KEPT, LIFE_KEPT, MAIL_REPLIES_KEPT, Mailbox,
     Message, Payer, Queues, Slowed, State, Suspicion, Worker, WorkerRun, id_weight,
@@ -345,7 +345,7 @@ pub(super) fn no_message_waits_that_a_free_worker_could_take(cluster: &Cluster) 
     each_today(cluster, |_, mailbox| {
         if mailbox.paused
             || mailbox.closed.is_some()
-            || !mailbox.sweeps.is_empty()
+            || !mailbox.chores.is_empty()
             || !mailbox.overfull_targets.is_empty()
         {
             return Ok(());
@@ -416,7 +416,7 @@ pub(super) fn each_undecided_message_waits_for_a_worker_under_test(cluster: &Clu
         match mailbox
             .messages
             .iter()
-            .filter(|(number, _)| !is_unswept(mailbox, *number))
+            .filter(|(number, _)| !is_unvisited(mailbox, *number))
             .find(is_wrong)
         {
             Some((number, message)) => Err(format!(
@@ -439,27 +439,27 @@ pub(super) fn no_state_of_the_legacy_rules_remains(cluster: &Cluster) -> Result<
 }
 
 /// Whether something is still to be done with a message, as with all others.
-fn is_unswept(mailbox: &Mailbox, number: u64) -> bool {
+fn is_unvisited(mailbox: &Mailbox, number: u64) -> bool {
     mailbox
-        .sweeps
+        .chores
         .values()
-        .any(|sweep| sweep.after < number && number <= sweep.upto)
+        .any(|progress| progress.after < number && number <= progress.upto)
 }
 
 pub(super) fn messages_that_had_all_their_attempts_are_dead(cluster: &Cluster) -> Result<(), Broken> {
     each(cluster, |_, mailbox| {
         let waits = |(_, message): &(u64, &Message)| !matches!(message.state, State::Held(_));
         let spent = |message: &Message| mailbox.spec.is_spent(message.charged(), message.crashes());
-        let is_swept = |(number, _): &(u64, &Message)| !is_unswept(mailbox, *number);
-        let mut swept = mailbox.messages.iter().filter(waits).filter(is_swept);
-        if let Some((number, message)) = swept.find(|(_, message)| spent(message)) {
+        let is_visited = |(number, _): &(u64, &Message)| !is_unvisited(mailbox, *number);
+        let mut visited = mailbox.messages.iter().filter(waits).filter(is_visited);
+        if let Some((number, message)) = visited.find(|(_, message)| spent(message)) {
             return Err(format!("{number} waits with {} charged attempts", message.charged()));
         }
         let closing = |chore: &Chore| matches!(chore, Chore::SetAside | Chore::PurgeDead | Chore::SetAsideScheduled);
-        if mailbox.closed.is_none() && mailbox.sweeps.keys().any(closing) {
-            return Err(format!("it is open, and still being closed: {:?}", mailbox.sweeps));
+        if mailbox.closed.is_none() && mailbox.chores.keys().any(closing) {
+            return Err(format!("it is open, and still being closed: {:?}", mailbox.chores));
         }
-        if mailbox.closed.is_some() && mailbox.messages.iter().filter(waits).any(|one| is_swept(&one)) {
+        if mailbox.closed.is_some() && mailbox.messages.iter().filter(waits).any(|one| is_visited(&one)) {
             return Err(format!("it is closed, and {} messages wait", mailbox.waiting()));
         }
         Ok(())
@@ -555,8 +555,8 @@ pub(super) fn the_records_of_a_mailbox_are_bounded(cluster: &Cluster) -> Result<
                 mailbox.replied
             ));
         }
-        if !mailbox.sweeps.is_empty() && mailbox.wake.is_none() {
-            return Err(format!("{:?} are left, and nothing goes on with them", mailbox.sweeps));
+        if !mailbox.chores.is_empty() && mailbox.wake.is_none() {
+            return Err(format!("{:?} are left, and nothing goes on with them", mailbox.chores));
         }
         // Too many may be due for one entry of the log: then the next is soon.
         let next = mailbox
@@ -724,14 +724,14 @@ pub(super) fn a_message_dies_only_when_the_rule_says(before: &Cluster, after: &C
 
 /// No entry of the log ends the waiting of more messages than it may: those that are purged or set aside, and the letters of a
 /// mailbox that it closes.
-pub(super) fn one_log_entry_sweeps_a_bounded_number_of_messages(
+pub(super) fn one_log_entry_visits_a_bounded_number_of_messages(
     before: &Cluster,
     after: &Cluster,
 ) -> Result<(), Broken> {
     for (path, old) in &before.mail {
         let Some(new) = after.mailbox(path) else { continue };
         // What a verdict decides on dies of an attempt more than it had.
-        let is_swept = |(number, message): &(u64, &Message)| {
+        let is_visited = |(number, message): &(u64, &Message)| {
             let is_charged = |letter: &Arc<DeadLetter>| {
                 letter.kind == DeathKind::Attempts && letter.failure_record.charged > message.charged()
             };
@@ -742,7 +742,7 @@ pub(super) fn one_log_entry_sweeps_a_bounded_number_of_messages(
         let messages = if old.messages.ptr_eq(&new.messages) {
             0
         } else {
-            old.messages.iter().filter(is_swept).count()
+            old.messages.iter().filter(is_visited).count()
         };
         // Where it was closed before, an operator may have purged letters, which goes at once.
         let is_closed_now = old.closed.is_none() && new.closed.is_some();
@@ -750,11 +750,11 @@ pub(super) fn one_log_entry_sweeps_a_bounded_number_of_messages(
             .dead
             .keys()
             .filter(|number| is_closed_now && !new.dead.contains_key(*number));
-        let swept = messages + purged.count();
+        let visited = messages + purged.count();
         // What its timer and the command do.
-        if swept > 2 * swept_at_once() {
+        if visited > 2 * chore_batch() {
             return Err(format!(
-                "{swept} messages of {path} were purged or set aside in one entry"
+                "{visited} messages of {path} were purged or set aside in one entry"
             ));
         }
     }

@@ -130,8 +130,8 @@ const ALL: [(&str, StepInvariant); 29] = [
         mail::a_message_dies_only_when_the_rule_says,
     ),
     (
-        "one log entry sweeps a bounded number of messages",
-        mail::one_log_entry_sweeps_a_bounded_number_of_messages,
+        "one log entry visits a bounded number of messages",
+        mail::one_log_entry_visits_a_bounded_number_of_messages,
     ),
 ];
 

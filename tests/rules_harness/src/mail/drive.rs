@@ -9,7 +9,7 @@ use pando_protocol::session::Observation;
 use pando_protocol::spec::{Attempts, ExitAction, ExitMatch, ExitRule, MailboxSpec};
 use pando_supervision::EndProof;
 use pando_supervision::cluster::{DownReason, ProcessPhase};
-use pando_supervision::instrumentation::with_sweeps_of;
+use pando_supervision::instrumentation::with_chore_batch;
 use pando_supervision::mail::{Mailbox, Message};
 
 use super::machines::{Health, Kind};
@@ -43,10 +43,10 @@ pub fn run(seed: u64, actions: usize) -> Result<MailboxModel, String> {
         7 => return an_outage_costs_one_message_a_minute(seed, true),
         _ => {}
     }
-    // A few messages in each step of a sweep, so that much happens between two of them; and what is swept at once beside.
+    // A few messages in each step of a chore, so that much happens between two of them; and what is visited at once beside.
     match seed % 3 {
         0 => drive(seed, actions),
-        rest => with_sweeps_of(rest as usize * 2 - 1, || drive(seed, actions)),
+        rest => with_chore_batch(rest as usize * 2 - 1, || drive(seed, actions)),
     }
 }
 

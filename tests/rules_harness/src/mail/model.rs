@@ -145,7 +145,7 @@ impl MailboxModel {
         self.end_quiet_seconds(step);
         let paid = self.apply_command(step, applied)?;
         let Some(at) = self.at.clone() else { return Ok(()) };
-        self.sweep(step, &at);
+        self.advance_chores(step, &at);
         self.workers_gone(step.after);
         let Some(mailbox) = step.after.mailbox(&at) else {
             return self.is_over();

@@ -8,8 +8,8 @@ use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::mail::{AttemptEnd, DeathKind, Leftover, Readiness};
 use pando_supervision::mail::{
-    Accusation, Attempt, Chore, Content, DeadLetter, Delivery, FailureRecord, Mailbox, MailboxCounters, Message,
-    MessageLabel, Pace, Payer, State, StoredReply, Strike, Sweep, Worker, WorkerRun,
+    Accusation, Attempt, Chore, ChoreProgress, Content, DeadLetter, Delivery, FailureRecord, Mailbox, MailboxCounters,
+    Message, MessageLabel, Pace, Payer, State, StoredReply, Strike, Worker, WorkerRun,
 };
 use pando_supervision::parts::{Part, from_parts};
 use pando_supervision::state::intensity::Rate;
@@ -105,11 +105,11 @@ fn mailbox() -> Mailbox {
         results: Default::default(),
         owed_notices: Default::default(),
         paused: true,
-        sweeps: [Chore::PurgeWaiting, Chore::Review, Chore::SetAside, Chore::PurgeDead]
+        chores: [Chore::PurgeWaiting, Chore::Review, Chore::SetAside, Chore::PurgeDead]
             .map(|chore| {
                 (
                     chore,
-                    Sweep {
+                    ChoreProgress {
                         after: 4,
                         upto: 300,
                         count: 2,

@@ -485,7 +485,7 @@ impl Mailbox {
         let is_innocent =
             |letter: &Arc<DeadLetter>| letter.kind == DeathKind::Attempts && !letter.failure_record.guilty;
         let is_back =
-            self.closed.is_none() && self.sweeps.is_empty() && self.dead.get(&number).is_some_and(is_innocent);
+            self.closed.is_none() && self.chores.is_empty() && self.dead.get(&number).is_some_and(is_innocent);
         if is_back {
             self.revive(number, State::Again);
         }

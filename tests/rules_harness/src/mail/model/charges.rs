@@ -370,9 +370,9 @@ impl MailboxModel {
             if !self.awaiting_verdict.remove(number) {
                 return Err(format!("{number} is convicted without a trial"));
             }
-            let is_swept = step.before.mailbox(at).is_none_or(|mailbox| !mailbox.sweeps.is_empty());
+            let has_chores = step.before.mailbox(at).is_none_or(|mailbox| !mailbox.chores.is_empty());
             let is_guilty = |entry: &Entry| entry.place == Place::Waiting && entry.losses >= self.spec.max_node_losses;
-            if !is_swept && self.entries.get(number).is_some_and(is_guilty) {
+            if !has_chores && self.entries.get(number).is_some_and(is_guilty) {
                 self.die(*number, DeathKind::NodeLosses);
                 self.reach("died of losses");
             }

@@ -207,8 +207,8 @@ impl MailboxModel {
 
     pub(super) fn compare(&self, step: Step<'_>, mailbox: &Mailbox) -> Result<(), String> {
         let now = step.now();
-        // What is due is looked at once all sweeps are done, by the timer that goes on with them.
-        let is_looked_at = mailbox.sweeps.is_empty() && *step.command == Command::Tick;
+        // What is due is looked at once all chores are done, by the timer that goes on with them.
+        let is_looked_at = mailbox.chores.is_empty() && *step.command == Command::Tick;
         for (number, entry) in &self.entries {
             let (message, letter) = (mailbox.messages.get(*number), mailbox.dead.get(number));
             let trouble = message

@@ -148,7 +148,7 @@ impl MailboxModel {
                 purged.retain(|number| ids.contains(&format!("#{number}")));
                 purged
                     .into_iter()
-                    .for_each(|number| self.swept(number, Chore::PurgeWaiting, now));
+                    .for_each(|number| self.apply_chore(number, Chore::PurgeWaiting, now));
             }
             Change::TreatWaiting {
                 numbers,
@@ -159,7 +159,7 @@ impl MailboxModel {
                 purged.retain(|number| numbers.contains(number));
                 purged
                     .into_iter()
-                    .for_each(|number| self.swept(number, Chore::PurgeWaiting, now));
+                    .for_each(|number| self.apply_chore(number, Chore::PurgeWaiting, now));
             }
             Change::TreatWaiting { numbers, .. } => {
                 for (_, entry) in self.entries.iter_mut().filter(|(number, _)| numbers.contains(number)) {
@@ -286,7 +286,7 @@ impl MailboxModel {
             && step
                 .before
                 .mailbox(&at)
-                .is_some_and(|mailbox| !mailbox.sweeps.is_empty())
+                .is_some_and(|mailbox| !mailbox.chores.is_empty())
         {
             self.reach("opened while it was closed");
         }
@@ -298,12 +298,12 @@ impl MailboxModel {
     }
 
     /// Takes over how far the state is with what is to be done with all messages, and does it with those.
-    pub(super) fn sweep(&mut self, step: Step<'_>, at: &Path) {
+    pub(super) fn advance_chores(&mut self, step: Step<'_>, at: &Path) {
         let was_purged = step
             .before
             .mailbox(at)
             .is_some_and(|mailbox| mailbox.closed == Some(Leftover::Purge));
-        let under_way = |cluster: &Cluster, chore| Some(*cluster.mailbox(at)?.sweeps.get(&chore)?);
+        let under_way = |cluster: &Cluster, chore| Some(*cluster.mailbox(at)?.chores.get(&chore)?);
         let awaits = |cluster: &Cluster| cluster.mailbox(at).map(|mailbox| mailbox.awaits_new_version);
         if (awaits(step.before), awaits(step.after)) == (Some(true), Some(false)) {
             self.last_attempt = None;
@@ -326,7 +326,7 @@ impl MailboxModel {
             let (before, after) = (under_way(step.before, chore), under_way(step.after, chore));
             let (from, upto) = match (self.begun.get(&chore), before) {
                 (Some(upto), _) => (0, *upto),
-                (None, Some(sweep)) => (sweep.after, sweep.upto),
+                (None, Some(progress)) => (progress.after, progress.upto),
                 (None, None) => continue,
             };
             // What closes a mailbox goes no further where it is open again, or closed in another way.
@@ -340,9 +340,9 @@ impl MailboxModel {
             if !goes_on {
                 continue;
             }
-            let to = after.map_or(upto, |sweep| sweep.after);
+            let to = after.map_or(upto, |progress| progress.after);
             if after.is_some() {
-                self.reach("swept in steps");
+                self.reach("a chore in steps");
             }
             let numbers: Vec<u64> = self
                 .entries
@@ -351,12 +351,12 @@ impl MailboxModel {
                 .filter(|number| from < *number && *number <= to)
                 .collect();
             for number in numbers {
-                self.swept(number, chore, step.now());
+                self.apply_chore(number, chore, step.now());
             }
         }
     }
 
-    pub(super) fn swept(&mut self, number: u64, chore: Chore, now: Duration) {
+    pub(super) fn apply_chore(&mut self, number: u64, chore: Chore, now: Duration) {
         let is_dead = is_dead(&self.entries[&number]);
         if chore == Chore::PurgeDead && is_dead {
             self.end(number, Place::Purged, now);

@@ -1,15 +1,15 @@
-//! A *sweep* applies one operation to all messages of a mailbox. Each log entry handles only a batch, so that no entry
+//! A *chore* applies one operation to all messages of a mailbox. Each log entry handles only a batch, so that no entry
 //! takes long.
 //!
 //! ```text
-//!   close, purge, changed limit ──► a sweep begins, and covers the messages that exist now
+//!   close, purge, changed limit ──► a chore begins, and covers the messages that exist now
 //!                                       │  first batch in the same entry, the others on the mailbox's timer
 //!                                       ▼
 //!                                   one event reports the count
 //! ```
 //!
-//! The mailbox delivers nothing during a sweep. A message that a worker returns meanwhile is swept too, if the sweep
-//! has not passed it yet. Reopening a mailbox ends the sweeps that closing it began, and the remaining messages stay.
+//! The mailbox delivers nothing during a chore. A message that a worker returns meanwhile is visited too, if the chore
+//! has not passed it yet. Reopening a mailbox ends the chores that closing it began, and the remaining messages stay.
 
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{DeathKind, Leftover};
@@ -17,18 +17,23 @@ use pando_protocol::mail::{DeathKind, Leftover};
 use super::context::Mail;
 use super::{Mailbox, Message, State};
 use crate::command::EventKind;
-use crate::instrumentation::swept_at_once;
+use crate::instrumentation::chore_batch;
 use crate::state::event_facts::EventFacts;
-use crate::state::mailbox::{Chore, Sweep};
+use crate::state::mailbox::{Chore, ChoreProgress};
 use crate::state::text::quantity;
 
 impl Mail<'_> {
     /// Handles the next batch of each bulk operation, such as a purge, that is running on this mailbox.
-    pub(super) fn sweep(&mut self, at: &Path) {
-        let mut left = swept_at_once();
+    pub(super) fn advance_chores(&mut self, at: &Path) {
+        let mut left = chore_batch();
         while left > 0 && !self.is_step_over() {
             let mailbox = self.mailbox(at);
-            let Some((chore, sweep)) = mailbox.sweeps.iter().next().map(|(chore, sweep)| (*chore, *sweep)) else {
+            let Some((chore, progress)) = mailbox
+                .chores
+                .iter()
+                .next()
+                .map(|(chore, progress)| (*chore, *progress))
+            else {
                 return;
             };
             let states = if chore == Chore::DeleteStates {
@@ -36,20 +41,20 @@ impl Mail<'_> {
             } else {
                 0
             };
-            let numbers = mailbox.unswept(chore, sweep, left);
+            let numbers = mailbox.unvisited(chore, progress, left);
             let is_last = numbers.len() + states < left;
             left -= numbers.len() + states;
             *self.work += numbers.len() + states;
-            let mut count = sweep.count + states as u64;
+            let mut count = progress.count + states as u64;
             for number in &numbers {
-                count += u64::from(self.swept(at, chore, *number));
+                count += u64::from(self.apply_chore(at, chore, *number));
             }
             if is_last {
-                self.mailbox(at).sweeps.remove(&chore);
-                self.swept_all(at, chore, count);
-            } else if let Some(sweep) = self.mailbox(at).sweeps.get_mut(&chore) {
-                sweep.after = numbers.last().copied().unwrap_or(sweep.after);
-                sweep.count = count;
+                self.mailbox(at).chores.remove(&chore);
+                self.finish_chore(at, chore, count);
+            } else if let Some(progress) = self.mailbox(at).chores.get_mut(&chore) {
+                progress.after = numbers.last().copied().unwrap_or(progress.after);
+                progress.count = count;
             }
         }
     }
@@ -58,24 +63,24 @@ impl Mail<'_> {
     /// stay.
     pub(super) fn end_closing(&mut self, at: &Path) {
         if self.mailbox(at).closed == Some(Leftover::Purge) {
-            self.end_sweep(at, Chore::PurgeWaiting);
-            self.end_sweep(at, Chore::CancelScheduled);
+            self.end_chore(at, Chore::PurgeWaiting);
+            self.end_chore(at, Chore::CancelScheduled);
         }
-        self.end_sweep(at, Chore::SetAside);
-        self.end_sweep(at, Chore::SetAsideScheduled);
-        self.end_sweep(at, Chore::PurgeDead);
+        self.end_chore(at, Chore::SetAside);
+        self.end_chore(at, Chore::SetAsideScheduled);
+        self.end_chore(at, Chore::PurgeDead);
     }
 
     /// Ends the bulk operation `chore` early if it is running, and reports what it has done so far.
-    pub(super) fn end_sweep(&mut self, at: &Path, chore: Chore) {
-        if let Some(sweep) = self.mailbox(at).sweeps.remove(&chore) {
-            self.swept_all(at, chore, sweep.count);
+    pub(super) fn end_chore(&mut self, at: &Path, chore: Chore) {
+        if let Some(progress) = self.mailbox(at).chores.remove(&chore) {
+            self.finish_chore(at, chore, progress.count);
         }
     }
 
     /// Applies the bulk operation `chore` to one message. Returns whether the message is counted in the event that
     /// reports the operation.
-    fn swept(&mut self, at: &Path, chore: Chore, number: u64) -> bool {
+    fn apply_chore(&mut self, at: &Path, chore: Chore, number: u64) -> bool {
         let now = self.now();
         match chore {
             Chore::PurgeDead => self.purge_letter(at, number),
@@ -91,12 +96,14 @@ impl Mail<'_> {
             }
             Chore::DeleteStates => return false,
             Chore::EndDelays => self.end_retry_delay(at, number),
-            Chore::PurgeWaiting | Chore::SetAside | Chore::Review => return self.swept_waiting(at, chore, number),
+            Chore::PurgeWaiting | Chore::SetAside | Chore::Review => {
+                return self.apply_chore_to_waiting(at, chore, number);
+            }
         }
         true
     }
 
-    fn swept_waiting(&mut self, at: &Path, chore: Chore, number: u64) -> bool {
+    fn apply_chore_to_waiting(&mut self, at: &Path, chore: Chore, number: u64) -> bool {
         let now = self.now();
         let mailbox = self.mailbox(at);
         let waits = |message: &&Message| !matches!(message.state, State::Held(_));
@@ -135,7 +142,7 @@ impl Mail<'_> {
         true
     }
 
-    fn swept_all(&mut self, at: &Path, chore: Chore, count: u64) {
+    fn finish_chore(&mut self, at: &Path, chore: Chore, count: u64) {
         if count == 0 {
             return;
         }
@@ -196,15 +203,15 @@ impl Mail<'_> {
 impl Mailbox {
     /// Begins to apply `chore` to all current messages, in batches. If that is already under way, it starts again from
     /// the first message.
-    pub(super) fn begin_sweep(&mut self, chore: Chore) {
+    pub(super) fn begin_chore(&mut self, chore: Chore) {
         let upto = self.named;
-        let sweep = self.sweeps.entry(chore).or_default();
-        sweep.after = 0;
-        sweep.upto = upto;
+        let progress = self.chores.entry(chore).or_default();
+        progress.after = 0;
+        progress.upto = upto;
     }
 
-    fn unswept(&self, chore: Chore, sweep: Sweep, most: usize) -> Vec<u64> {
-        let Sweep { after, upto, count: _ } = sweep;
+    fn unvisited(&self, chore: Chore, progress: ChoreProgress, most: usize) -> Vec<u64> {
+        let ChoreProgress { after, upto, count: _ } = progress;
         let is_meant = |number: &u64| *number <= upto;
         match chore {
             Chore::DeleteStates => Vec::new(),
