@@ -226,7 +226,7 @@ fn full_mailbox(deliveries: u32) -> Mailbox {
         streak: vec![strike; if *at == path(0) { MAX_ATTEMPTS as usize } else { 1 }],
         sick: true,
         failures: None,
-        setbacks: None,
+        faults: None,
         quiet: None,
         doubts: Default::default(),
     };

@@ -74,7 +74,7 @@ pub fn compare(golden: &mut Golden) {
         pauses: 3,
         paused_until: Some(time),
     };
-    let setbacks = mail::Setbacks {
+    let faults = mail::Faults {
         messages: [1_u64].into_iter().collect(),
         since: 300,
         spent_before: 2,
@@ -165,7 +165,7 @@ pub fn compare(golden: &mut Golden) {
         line(67, |of: Mailbox| of.searcher, Some("/shop/pool/0".parse().unwrap())),
         line(68, |of: Mailbox| of.next_last_attempt, time),
         line(69, |of: mail::FailureRecord| of.suspicion, mail::Suspicion::Among(300)),
-        line(70, |of: Worker| of.setbacks, Some(Arc::new(setbacks))),
+        line(70, |of: Worker| of.faults, Some(Arc::new(faults))),
         line(
             71,
             |of: Worker| of.quiet,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pando_protocol::golden::Golden;
 use pando_supervision::cluster::StopReason;
-use pando_supervision::mail::{Chore, Doubts, FailureRecord, Mailbox, Series, Setbacks, Slowed, Worker};
+use pando_supervision::mail::{Chore, Doubts, FailureRecord, Faults, Mailbox, Series, Slowed, Worker};
 
 use super::added::line;
 
@@ -25,7 +25,7 @@ pub fn compare(golden: &mut Golden) {
     golden.bytes(
         "FieldsOfFailingWorkers",
         &[
-            line(1010, |of: Setbacks| of.series, Some(series)),
+            line(1010, |of: Faults| of.series, Some(series)),
             line(1011, |of: Mailbox| of.failed_in_a_row, [300_u64].into_iter().collect()),
             line(1012, |of: FailureRecord| of.has_requested_delay, true),
             line(1013, |of: Worker| of.doubts, doubts),

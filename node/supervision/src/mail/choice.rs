@@ -101,7 +101,7 @@ impl<'m> Chooser<'m> {
         // because a failure on those shows better that the worker is at fault. While a healthy worker exists, it also
         // gets no message that one more failure would make a dead letter.
         let must_wait = !self.mailbox.queues.fresh.is_empty() || (is_last && self.mailbox.well > 0);
-        let is_held_back = worker.setbacks.is_some() && must_wait;
+        let is_held_back = worker.faults.is_some() && must_wait;
         !is_held_back && !self.is_too_early(worker, number)
     }
 

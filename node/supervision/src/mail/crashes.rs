@@ -17,7 +17,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::mail::AttemptEnd;
 
 use super::context::Mail;
-use super::sickness::Setback;
+use super::sickness::Fault;
 use super::{Delivery, Mailbox, Message, Payer, Quiet, Suspicion, Worker};
 use crate::state::cluster::{Run, StopReason};
 use crate::state::run_end::RunEnd;
@@ -227,7 +227,7 @@ impl Mail<'_> {
             let why = failure_record
                 .and_then(|failure_record| failure_record.attempts.last())
                 .map(|attempt| attempt.why.clone());
-            self.note_setback(at, worker, *oldest, Setback::Crash, &why.unwrap_or_default());
+            self.note_fault(at, worker, *oldest, Fault::Crash, &why.unwrap_or_default());
             let known = &self.mailbox(at).messages;
             let is_explained = messages
                 .iter()

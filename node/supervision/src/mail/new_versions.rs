@@ -3,7 +3,7 @@
 use pando_protocol::ids::Path;
 
 use super::context::Mail;
-use super::sickness::Setback;
+use super::sickness::Fault;
 use super::{Chore, Delivery, Payer, State};
 use crate::state::rollouts::ReplacementStage;
 use crate::state::subtree::entries_within;
@@ -65,9 +65,9 @@ impl Mail<'_> {
     }
 
     /// Counts a reported failure for a rolling update. Call this before the message is charged.
-    pub(super) fn doubt_for_failure(&mut self, held: &Delivery, setback: Setback) {
+    pub(super) fn doubt_for_failure(&mut self, held: &Delivery, fault: Fault) {
         // A handler may ask for delays in its normal work.
-        if self.is_telling(held) && !(setback == Setback::RequestedDelay && self.is_proven(held)) {
+        if self.is_telling(held) && !(fault == Fault::RequestedDelay && self.is_proven(held)) {
             self.mailbox(&held.mailbox).worker(&held.worker, |worker| {
                 worker.doubts.failed = worker.doubts.failed.saturating_add(1);
             });

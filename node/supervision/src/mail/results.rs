@@ -8,7 +8,7 @@ use pando_protocol::schedule::MAX_DELAY;
 
 use super::context::Mail;
 use super::ids::key_hash;
-use super::sickness::Setback;
+use super::sickness::Fault;
 use super::{Delivery, Doubts, Message, MessageEnd, Pace, Payer, Suspicion};
 use crate::state::event_facts::Recovery;
 use crate::state::text::clipped;
@@ -67,11 +67,11 @@ impl Mail<'_> {
             Word::Failed { error } | Word::RetryAfter { error, .. } if self.is_legacy() => {
                 self.legacy_failed(held, node, &error);
             }
-            Word::Failed { error } => self.failed(held, node, &error, Setback::Failure, None),
-            Word::RetryAfter { error, after } => self.failed(held, node, &error, Setback::RequestedDelay, Some(after)),
+            Word::Failed { error } => self.failed(held, node, &error, Fault::Failure, None),
+            Word::RetryAfter { error, after } => self.failed(held, node, &error, Fault::RequestedDelay, Some(after)),
             Word::Hung { error } => {
                 self.count_crash(at, *number);
-                self.failed(held, node, &error, Setback::Hang, Some(Duration::ZERO));
+                self.failed(held, node, &error, Fault::Hang, Some(Duration::ZERO));
             }
             Word::Rejected { error } => {
                 let why = format!("{worker} said that it can never be handled: {}", clipped(&error, 200));
@@ -128,7 +128,7 @@ impl Mail<'_> {
 
     /// Charges a failed attempt to the message, and queues its retry. A `delay` from the worker replaces the mailbox's
     /// retry delay.
-    fn failed(&mut self, held: &Delivery, node: &NodeName, error: &str, setback: Setback, delay: Option<Duration>) {
+    fn failed(&mut self, held: &Delivery, node: &NodeName, error: &str, fault: Fault, delay: Option<Duration>) {
         let Delivery {
             mailbox: at,
             message: number,
@@ -140,9 +140,9 @@ impl Mail<'_> {
             *number,
             self.attempt(held, node, AttemptEnd::Failed, error, Payer::Message),
         );
-        self.doubt_for_failure(held, setback);
+        self.doubt_for_failure(held, fault);
         self.charge_message(at, *number);
-        let has_requested_delay = setback == Setback::RequestedDelay && self.cluster.follows(SLOW_ONLY_RETRIES);
+        let has_requested_delay = fault == Fault::RequestedDelay && self.cluster.follows(SLOW_ONLY_RETRIES);
         self.mailbox(at).failure_record(*number, |failure_record| {
             failure_record.accused = true;
             failure_record.has_requested_delay = has_requested_delay;
@@ -151,7 +151,7 @@ impl Mail<'_> {
         // Count the failure towards the worker's sickness, unless the worker is stopping. The failures of an old
         // version must not make its replacement sick.
         if self.mailbox(at).workers[worker].is_ready() {
-            self.note_setback(at, worker, *number, setback, error);
+            self.note_fault(at, worker, *number, fault, error);
         }
         match delay {
             // Without a minimum delay, a message with unlimited attempts could be retried as fast as the log commits.
@@ -208,16 +208,16 @@ impl Mail<'_> {
 
     /// Counts a message that a worker has handled, and ends the worker's series of failures.
     fn note_success(&mut self, at: &Path, worker: &Path) {
-        let has_setbacks = self.mailbox(at).worker(worker, |worker| {
+        let has_faults = self.mailbox(at).worker(worker, |worker| {
             worker.done += 1;
             worker.doubts = Doubts::default();
             if let Some(run) = &mut worker.run {
                 run.succeeded = true;
             }
-            worker.setbacks.is_some()
+            worker.faults.is_some()
         });
-        if has_setbacks {
-            self.end_setbacks(at, worker, Recovery::Succeeded);
+        if has_faults {
+            self.end_faults(at, worker, Recovery::Succeeded);
         } else if self.is_legacy() {
             self.legacy_succeeded(at, worker);
         }

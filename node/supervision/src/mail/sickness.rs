@@ -13,7 +13,7 @@ use pando_protocol::mail::DeathKind;
 
 use super::context::Mail;
 use super::results::{LONGEST_REST, rest_after};
-use super::{Mailbox, Series, Setbacks, Slowed, State, Worker};
+use super::{Faults, Mailbox, Series, Slowed, State, Worker};
 use crate::state::event_facts::{EventFacts, Recovery};
 use crate::state::subtree::entries_within;
 use crate::state::text::clipped;
@@ -28,7 +28,7 @@ const OUTAGE_FACTOR: usize = 10;
 
 /// How a worker has failed on a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Setback {
+pub(super) enum Fault {
     Failure,
     /// The handler has failed, and has chosen the delay before the retry.
     RequestedDelay,
@@ -40,50 +40,46 @@ pub(super) enum Setback {
 impl Mail<'_> {
     /// Records that a worker has failed or crashed on a message, and pauses the worker if it is sick. Call this before
     /// the message becomes a dead letter, but after a reported failure is charged.
-    pub(super) fn note_setback(&mut self, at: &Path, worker: &Path, number: u64, how: Setback, error: &str) {
+    pub(super) fn note_fault(&mut self, at: &Path, worker: &Path, number: u64, how: Fault, error: &str) {
         let now = self.now();
         let since = self.wall;
         let keeps_series = self.cluster.follows(SLOW_ONLY_RETRIES);
         let mailbox = self.mailbox(at);
-        let first = || Setbacks {
+        let first = || Faults {
             since,
             spent_before: mailbox.spent(),
-            ..Setbacks::default()
+            ..Faults::default()
         };
-        let mut setbacks = mailbox.workers[worker]
-            .setbacks
-            .as_deref()
-            .cloned()
-            .unwrap_or_else(first);
-        setbacks.has_crashed |= how == Setback::Crash;
+        let mut faults = mailbox.workers[worker].faults.as_deref().cloned().unwrap_or_else(first);
+        faults.has_crashed |= how == Fault::Crash;
         let counts = !keeps_series || mailbox.counts_for_sickness(number, how);
-        if !setbacks.is_sick && counts {
-            setbacks.messages.insert(number);
-            setbacks.is_sick = setbacks.messages.len() >= mailbox.spec.suspect_after as usize;
+        if !faults.is_sick && counts {
+            faults.messages.insert(number);
+            faults.is_sick = faults.messages.len() >= mailbox.spec.suspect_after as usize;
         }
         let slowed = if keeps_series {
-            mailbox.extend_series(&mut setbacks, number, how, now)
-        } else if setbacks.is_sick {
+            mailbox.extend_series(&mut faults, number, how, now)
+        } else if faults.is_sick {
             Slowed::Everything
         } else {
             Slowed::Nothing
         };
         let begins_pause = match slowed {
             Slowed::Nothing => false,
-            Slowed::Retries => setbacks.paused_until.is_none() && !mailbox.workers[worker].holds_slow_retry(),
+            Slowed::Retries => faults.paused_until.is_none() && !mailbox.workers[worker].holds_slow_retry(),
             Slowed::Everything => mailbox.workers[worker].held() == 0,
         };
         if begins_pause {
-            setbacks.pauses = setbacks.pauses.saturating_add(1);
-            setbacks.paused_until = Some(now + rest_after(setbacks.pauses));
+            faults.pauses = faults.pauses.saturating_add(1);
+            faults.paused_until = Some(now + rest_after(faults.pauses));
         }
         // Decide whether to add an event that the worker is sick. These events are rate-limited, because a worker may
         // often be sick for just a moment. But a sick worker's pause between messages grows with each failure, and once
         // that pause has reached its maximum, the sickness is always reported.
-        let lasts = rest_after(setbacks.pauses) == LONGEST_REST;
-        if setbacks.is_sick && !setbacks.is_announced && (mailbox.throttle.allows_sick(now) || lasts) {
-            setbacks.is_announced = true;
-            let messages = setbacks.messages.len() as u64;
+        let lasts = rest_after(faults.pauses) == LONGEST_REST;
+        if faults.is_sick && !faults.is_announced && (mailbox.throttle.allows_sick(now) || lasts) {
+            faults.is_announced = true;
+            let messages = faults.messages.len() as u64;
             let error = clipped(error, 200).into();
             self.report(
                 worker,
@@ -95,16 +91,16 @@ impl Mail<'_> {
             );
         }
         self.mailbox(at)
-            .worker(worker, |worker| worker.setbacks = Some(Arc::new(setbacks)));
+            .worker(worker, |worker| worker.faults = Some(Arc::new(faults)));
     }
 
     /// Forgets the failures and crashes of a worker that has succeeded or is replaced. If the worker was sick, an event
     /// reports its recovery, unless the sickness was too brief to matter.
-    pub(super) fn end_setbacks(&mut self, at: &Path, worker: &Path, recovery: Recovery) {
+    pub(super) fn end_faults(&mut self, at: &Path, worker: &Path, recovery: Recovery) {
         let wall = self.wall;
         let mailbox = self.mailbox(at);
         let Some(own) = mailbox
-            .worker(worker, |worker| worker.setbacks.take())
+            .worker(worker, |worker| worker.faults.take())
             .filter(|own| own.is_sick)
         else {
             return;
@@ -118,7 +114,7 @@ impl Mail<'_> {
         let mut is_announced = own.is_announced;
         let has_unreported = |path: &&Path| {
             mailbox.workers[*path]
-                .setbacks
+                .faults
                 .as_ref()
                 .is_some_and(|other| other.spent_before < spent)
         };
@@ -130,11 +126,11 @@ impl Mail<'_> {
             .collect::<Vec<_>>()
         {
             mailbox.worker(&other, |other| {
-                if let Some(setbacks) = other.setbacks.as_mut().map(Arc::make_mut) {
-                    first = first.min((setbacks.spent_before, setbacks.since));
-                    is_announced |= setbacks.is_announced;
-                    setbacks.spent_before = spent;
-                    setbacks.since = wall;
+                if let Some(faults) = other.faults.as_mut().map(Arc::make_mut) {
+                    first = first.min((faults.spent_before, faults.since));
+                    is_announced |= faults.is_announced;
+                    faults.spent_before = spent;
+                    faults.since = wall;
                 }
             });
         }
@@ -207,13 +203,13 @@ impl Mail<'_> {
             if worker.quiet.as_ref().is_some_and(|quiet| is_over(quiet.until)) {
                 self.pass_quiet(at, &path);
             } else if worker
-                .setbacks
+                .faults
                 .as_ref()
-                .is_some_and(|setbacks| is_over(setbacks.paused_until))
+                .is_some_and(|faults| is_over(faults.paused_until))
             {
-                let end = |setbacks: &mut Arc<Setbacks>| Arc::make_mut(setbacks).paused_until = None;
+                let end = |faults: &mut Arc<Faults>| Arc::make_mut(faults).paused_until = None;
                 self.mailbox(at)
-                    .worker(&path, |worker| worker.setbacks.iter_mut().for_each(end));
+                    .worker(&path, |worker| worker.faults.iter_mut().for_each(end));
             }
         }
     }
@@ -238,49 +234,49 @@ impl Mailbox {
     }
 
     /// A message that fails again says nothing new about its worker.
-    fn counts_for_sickness(&self, number: u64, how: Setback) -> bool {
+    fn counts_for_sickness(&self, number: u64, how: Fault) -> bool {
         if !self.delays_retries() || self.is_like_crash(how) {
             return true;
         }
         let message = self.messages.get(number);
-        how != Setback::RequestedDelay && message.is_some_and(|message| message.charged() == 1 && message.life() == 1)
+        how != Fault::RequestedDelay && message.is_some_and(|message| message.charged() == 1 && message.life() == 1)
     }
 
     /// A cancelled hang harms no other message. It is treated as a crash only if a single one makes a dead letter.
-    fn is_like_crash(&self, how: Setback) -> bool {
-        how == Setback::Crash || (how == Setback::Hang && self.spec.is_spent(1, 1))
+    fn is_like_crash(&self, how: Fault) -> bool {
+        how == Fault::Crash || (how == Fault::Hang && self.spec.is_spent(1, 1))
     }
 
     /// Adds a failure or crash to the series of a worker and to that of the mailbox, and decides what is slowed.
-    fn extend_series(&mut self, setbacks: &mut Setbacks, number: u64, how: Setback, now: Duration) -> Slowed {
+    fn extend_series(&mut self, faults: &mut Faults, number: u64, how: Fault, now: Duration) -> Slowed {
         if self.delays_retries() && !self.has_outage() {
             self.failed_in_a_row.insert(number);
         }
         let most = self.spec.suspect_after as usize;
-        let series = setbacks.series.get_or_insert_default();
+        let series = faults.series.get_or_insert_default();
         series.last_at = now;
         series.retry.take_if(|retry| *retry == number);
         if self.is_like_crash(how) && series.crashed.len() < most {
             series.crashed.insert(number);
         }
-        if setbacks.is_sick {
+        if faults.is_sick {
             series.sick_since.get_or_insert(now);
         }
-        if setbacks.is_sick && (series.crashed.len() >= most || !self.delays_retries()) {
+        if faults.is_sick && (series.crashed.len() >= most || !self.delays_retries()) {
             series.slowed = Slowed::Everything;
-        } else if setbacks.is_sick || self.has_outage() {
+        } else if faults.is_sick || self.has_outage() {
             series.slowed = Slowed::Retries;
         } else {
             series.slowed = Slowed::Nothing;
-            setbacks.paused_until = None;
+            faults.paused_until = None;
         }
         series.slowed
     }
 
     fn edit_series(&mut self, worker: &Path, edit: impl FnOnce(&mut Series)) {
         self.worker(worker, |worker| {
-            if let Some(setbacks) = &mut worker.setbacks
-                && let Some(series) = &mut Arc::make_mut(setbacks).series
+            if let Some(faults) = &mut worker.faults
+                && let Some(series) = &mut Arc::make_mut(faults).series
             {
                 edit(series);
             }

@@ -91,7 +91,7 @@ impl Mail<'_> {
         }
         let Some(at) = self.mailbox_with(worker) else { return };
         self.call_off_quiet(&at, worker);
-        self.end_setbacks(&at, worker, Recovery::Replaced);
+        self.end_faults(&at, worker, Recovery::Replaced);
         self.mailbox(&at)
             .worker(worker, |worker| worker.doubts = Doubts::default());
         self.mail_changed(&at);
@@ -219,7 +219,7 @@ impl WorkerLimits {
     /// The number of messages that the worker's node may buffer beyond the prefetch. It is zero if the worker has
     /// failed or crashed since its last success.
     fn ahead(self, worker: &Worker, run: &WorkerRun) -> u32 {
-        if self.is_trusting && worker.setbacks.is_none() {
+        if self.is_trusting && worker.faults.is_none() {
             run.pace.ahead
         } else {
             0

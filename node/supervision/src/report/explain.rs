@@ -80,9 +80,9 @@ fn sickness(cluster: &Cluster, path: &Path) -> Option<String> {
         .or_else(|| cluster.mailbox(&cluster.mailbox_of(path)?))?;
     let (at, worker) = entries_within(&mailbox.workers, path).find(|(_, worker)| worker.is_sick())?;
     let records = worker
-        .setbacks
+        .faults
         .iter()
-        .flat_map(|setbacks| &setbacks.messages)
+        .flat_map(|faults| &faults.messages)
         .filter_map(|number| {
             let dead = mailbox.dead.get(number).map(|letter| &letter.failure_record);
             dead.or_else(|| mailbox.messages.get(*number)?.failure_record.as_ref())

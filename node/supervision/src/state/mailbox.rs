@@ -31,7 +31,7 @@ pub use pace::{MOST_AHEAD, Pace, ahead_for};
 pub use results::{KeptResult, KeptResults, MessageEnd};
 pub use sender::SenderId;
 pub(crate) use sender::stable_hash;
-pub use suspicion::{Doubts, Quiet, Series, Setbacks, Slowed, Suspicion};
+pub use suspicion::{Doubts, Faults, Quiet, Series, Slowed, Suspicion};
 pub use worker_index::WorkerIndex;
 
 /// The maximum number of recorded attempts of a message in total, including those from before its redrives.
@@ -437,7 +437,7 @@ pub struct Worker {
     pub failures: Option<Arc<Failures>>,
     /// The worker's failures and crashes since its last success.
     #[serde(default, with = "added::WorkerSetbacks")]
-    pub setbacks: Option<Arc<Setbacks>>,
+    pub faults: Option<Arc<Faults>>,
     /// Set if the worker has died without starting a message. To test whether it also dies without messages, it then
     /// gets none until a run has lasted a second.
     #[serde(default, with = "added::WorkerQuiet")]
@@ -659,19 +659,17 @@ impl Worker {
                 .collect::<BTreeSet<_>>()
                 .len()
         };
-        self.setbacks
-            .as_ref()
-            .map_or_else(legacy, |setbacks| setbacks.messages.len())
+        self.faults.as_ref().map_or_else(legacy, |faults| faults.messages.len())
     }
 
     /// Whether the worker has failed or crashed on `suspect_after` different messages in a row.
     pub fn is_sick(&self) -> bool {
-        self.setbacks.as_ref().is_some_and(|setbacks| setbacks.is_sick) || self.sick || self.failing().is_some()
+        self.faults.as_ref().is_some_and(|faults| faults.is_sick) || self.sick || self.failing().is_some()
     }
 
     /// The course of the worker's failures since its last success. Rules before version 9 keep none.
     pub fn series(&self) -> Option<&Series> {
-        self.setbacks.as_ref()?.series.as_ref()
+        self.faults.as_ref()?.series.as_ref()
     }
 
     /// Which messages the worker gets slowly.
@@ -693,7 +691,7 @@ impl Worker {
 
     /// Whether the worker belongs in [`Mailbox::watched`].
     pub fn is_watched(&self) -> bool {
-        self.quiet.is_some() || self.setbacks.as_ref().is_some_and(|setbacks| setbacks.is_sick)
+        self.quiet.is_some() || self.faults.as_ref().is_some_and(|faults| faults.is_sick)
     }
 
     /// Whether the worker is ready and is not being stopped.
@@ -704,10 +702,7 @@ impl Worker {
     /// Whether the worker must get no [slowed](Self::slowed) message right now, because of its failures or crashes.
     pub fn is_paused(&self) -> bool {
         self.quiet.is_some()
-            || self
-                .setbacks
-                .as_ref()
-                .is_some_and(|setbacks| setbacks.paused_until.is_some())
+            || self.faults.as_ref().is_some_and(|faults| faults.paused_until.is_some())
             || self.failing().is_some_and(|failures| failures.paused_until.is_some())
     }
 
@@ -723,7 +718,7 @@ impl Worker {
 
     /// Whether the worker is ready, is not being stopped, and is not suspected of being faulty.
     pub fn is_well(&self) -> bool {
-        let is_in_doubt = self.setbacks.is_some() || self.quiet.is_some();
+        let is_in_doubt = self.faults.is_some() || self.quiet.is_some();
         self.is_ready() && !is_in_doubt && self.streak.is_empty() && self.failing().is_none()
     }
 

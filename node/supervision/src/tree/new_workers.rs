@@ -19,13 +19,13 @@ pub(super) fn is_doubtful_worker(cluster: &Cluster, path: &Path, may_wait: bool)
     let unproven = worker.run.iter().filter(|run| may_wait && !run.succeeded);
     let mut awaited = unproven.flat_map(|run| run.held.values());
     // Failures from before the cluster raised its rules are not in `doubts`.
-    let has_older_failures = worker.setbacks.is_some() && worker.series().is_none();
+    let has_older_failures = worker.faults.is_some() && worker.series().is_none();
     if cluster.follows(JUDGE_BY_NEW_MESSAGES) && !has_older_failures {
         return worker.doubts.has_crashed
             || has_missed_too_many(mailbox, worker)
             || awaited.any(|number| mailbox.is_new(*number));
     }
-    let has_crashed = worker.setbacks.as_ref().is_some_and(|setbacks| setbacks.has_crashed);
+    let has_crashed = worker.faults.as_ref().is_some_and(|faults| faults.has_crashed);
     worker.is_sick() || has_crashed || !worker.streak.is_empty() || awaited.next().is_some()
 }
 

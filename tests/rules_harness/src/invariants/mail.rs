@@ -208,8 +208,7 @@ fn credit(mailbox: &Mailbox, worker: &Worker) -> u64 {
         None => 0,
         Some(_) if worker.is_paused() || worker.slowed() == Slowed::Retries => 0,
         Some(run) if run.readiness.starts && !worker.is_sick() => {
-            let in_doubt =
-                worker.setbacks.is_some() || mailbox.workers.values().any(|worker| !worker.streak.is_empty());
+            let in_doubt = worker.faults.is_some() || mailbox.workers.values().any(|worker| !worker.streak.is_empty());
             let ahead = if in_doubt { 0 } else { run.pace.ahead };
             u64::from(run.readiness.prefetch.min(mailbox.spec.prefetch).max(1)) + u64::from(ahead)
         }

@@ -180,7 +180,7 @@ fn worker() -> Worker {
         }],
         sick: true,
         failures: None,
-        setbacks: None,
+        faults: None,
         quiet: None,
         doubts: Default::default(),
     }

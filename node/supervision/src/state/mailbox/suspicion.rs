@@ -22,7 +22,7 @@ pub enum Suspicion {
 
 /// The failures and crashes of a worker since its last success.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Setbacks {
+pub struct Faults {
     /// The numbers of the messages on which the worker failed or crashed. The set stops growing once the worker counts
     /// as sick, which means that Pando blames the worker instead of the messages.
     pub messages: OrdSet<u64>,

@@ -74,7 +74,7 @@ impl WorkerIndex {
         let quiet = worker.quiet.as_ref().and_then(|quiet| quiet.until);
         for end in quiet
             .into_iter()
-            .chain(worker.setbacks.as_ref().and_then(|setbacks| setbacks.paused_until))
+            .chain(worker.faults.as_ref().and_then(|faults| faults.paused_until))
         {
             list(&mut self.pause_ends, (end, path.clone()), is_listed);
         }

@@ -55,7 +55,7 @@ impl MailboxModel {
                     let entry = self.entry(number);
                     let is_first = entry.charged == 0 && entry.life == 1 && !matches!(word, Word::RetryAfter { .. });
                     let is_fatal_hang = matches!(word, Word::Hung { .. }) && self.spec.is_spent(1, 1);
-                    self.note_setback(&held.worker, number, is_first, is_fatal_hang);
+                    self.note_fault(&held.worker, number, is_first, is_fatal_hang);
                 }
                 self.charge(number, matches!(word, Word::Hung { .. }), now);
                 if matches!(word, Word::Hung { .. }) {
@@ -115,7 +115,7 @@ impl MailboxModel {
         self.entry(number).has_retry_delay = true;
     }
 
-    fn note_setback(&mut self, worker: &Path, number: u64, is_first: bool, is_crash: bool) {
+    fn note_fault(&mut self, worker: &Path, number: u64, is_first: bool, is_crash: bool) {
         let delays = self.delays_retries();
         if delays && !self.has_outage() {
             self.failed.insert(number);
@@ -231,7 +231,7 @@ impl MailboxModel {
 
     fn convict(&mut self, worker: &Path, suspects: &[u64], now: Duration) {
         let Some(oldest) = suspects.iter().min() else { return };
-        self.note_setback(worker, *oldest, false, true);
+        self.note_fault(worker, *oldest, false, true);
         for number in suspects {
             let entry = self.entry(*number);
             if !std::mem::take(&mut entry.is_undecided) {

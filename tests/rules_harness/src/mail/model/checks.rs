@@ -270,7 +270,7 @@ impl MailboxModel {
             {
                 return Err(format!(
                     "{path} has {:?} and {:?}, by the model {expected:?}",
-                    worker.setbacks, worker.quiet
+                    worker.faults, worker.quiet
                 ));
             }
         }
