@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::credentials::ViewerCheck;
 pub use self::health::{HttpState, SCRAPE_QUEUE_LIMIT};
-use self::problem::{HttpProblem, ProblemKind};
+use self::problem::{HttpErrorKind, HttpProblem};
 use self::rate::RequestRate;
 pub use self::text_format::prefers_plain_text;
 use self::tls::HttpsAcceptor;
@@ -135,7 +135,7 @@ fn private_routes(api: &Arc<Api>, dashboard: Arc<Dashboard>) -> Router {
 }
 
 async fn no_route() -> HttpProblem {
-    ProblemKind::NoRoute
+    HttpErrorKind::NoRoute
         .because("there is no such route: a node has /healthz, /readyz, /metrics, /ui/ and the API below /v1/")
 }
 
@@ -143,6 +143,6 @@ fn refusals() -> Router {
     let why = "without TLS the API is served only if --http is a loopback address: start the node with --https, and use that port";
     Router::new().route(
         "/v1/{*rest}",
-        any(move || async move { ProblemKind::TlsRequired.because(why) }),
+        any(move || async move { HttpErrorKind::TlsRequired.because(why) }),
     )
 }

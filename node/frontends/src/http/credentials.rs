@@ -9,7 +9,7 @@ use pando_protocol::message::{Call, Freshness, Query};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::token::TokenRefusal;
 
-use super::problem::{HttpProblem, ProblemKind};
+use super::problem::{HttpErrorKind, HttpProblem};
 use super::rate::RequestRate;
 use crate::http_peer::HttpPeer;
 
@@ -27,7 +27,7 @@ impl ViewerCheck {
     pub async fn allows(&self, parts: &Parts, query: Query) -> Result<(), HttpProblem> {
         if !self.takes_credentials {
             let why = "this request needs credentials, and this port takes none: start the node with --https, and use that port";
-            return Err(ProblemKind::TlsRequired.because(why));
+            return Err(HttpErrorKind::TlsRequired.because(why));
         }
         // A token costs a question to the leader.
         if let Some(peer) = parts.extensions.get::<HttpPeer>()
@@ -48,7 +48,7 @@ pub(super) async fn authenticate(parts: &Parts, api: &Arc<Api>) -> Result<Caller
     let missing = || {
         let advice = "send the header `Authorization: Bearer TOKEN` with a token from `pando token create`, or use TLS with the \
             certificate of an admin, operator, viewer or producer";
-        ProblemKind::Unauthenticated.because(format!("the request has no credentials: {advice}"))
+        HttpErrorKind::Unauthenticated.because(format!("the request has no credentials: {advice}"))
     };
     if let Some(header) = parts.headers.get(AUTHORIZATION) {
         let words = header.to_str().ok().and_then(|text| text.split_once(' '));
@@ -67,7 +67,7 @@ pub(super) async fn authenticate(parts: &Parts, api: &Arc<Api>) -> Result<Caller
         .ok_or_else(missing)?;
     // A browser adds its certificate to the requests of any site.
     if parts.headers.contains_key(ORIGIN) {
-        return Err(ProblemKind::Forbidden.because("a web page cannot use a certificate for the API: send a token"));
+        return Err(HttpErrorKind::Forbidden.because("a web page cannot use a certificate for the API: send a token"));
     }
     api.ensure_not_revoked(&holder).await?;
     Ok(holder)

@@ -52,18 +52,18 @@ struct MistakeJson {
     what: String,
 }
 
-macro_rules! problem_kinds {
+macro_rules! http_error_kinds {
     ($($kind:ident = $status:literal $name:literal $title:literal,)*) => {
         /// The types of problems. A released type keeps its name and its status.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(super) enum ProblemKind { $($kind,)* }
+        pub(super) enum HttpErrorKind { $($kind,)* }
 
         /// The status, type and title of each kind, in the order of the kinds.
         pub(super) const PROBLEMS: &[(u16, &str, &str)] = &[$(($status, concat!("urn:pando:", $name), $title),)*];
     };
 }
 
-problem_kinds! {
+http_error_kinds! {
     BadRequest = 400 "bad-request" "The request is malformed",
     BadSpec = 400 "bad-spec" "The spec has mistakes",
     BadMessage = 400 "bad-message" "A message is malformed",
@@ -91,7 +91,7 @@ problem_kinds! {
     TimedOut = 504 "timed-out" "The wait is over",
 }
 
-impl ProblemKind {
+impl HttpErrorKind {
     pub(super) fn because(self, detail: impl Display) -> HttpProblem {
         let (status, r#type, title) = PROBLEMS[self as usize];
         HttpProblem {
@@ -107,7 +107,7 @@ impl ProblemKind {
 
 /// The problem of a malformed request.
 pub(super) fn malformed(detail: impl Display) -> HttpProblem {
-    ProblemKind::BadRequest.because(detail)
+    HttpErrorKind::BadRequest.because(detail)
 }
 
 impl HttpProblem {
@@ -131,17 +131,17 @@ impl HttpProblem {
 impl From<Rejection> for HttpProblem {
     fn from(rejection: Rejection) -> Self {
         let kind = match &rejection {
-            Rejection::BadRequest(_) => ProblemKind::BadRequest,
-            Rejection::BadSpec { .. } => ProblemKind::BadSpec,
-            Rejection::BadMessage { .. } => ProblemKind::BadMessage,
-            Rejection::Token(TokenRefusal::Invalid) => ProblemKind::Unauthenticated,
-            Rejection::Forbidden { .. } | Rejection::Token(TokenRefusal::Insufficient(_)) => ProblemKind::Forbidden,
-            _ if rejection.is_unknown_message() => ProblemKind::NotFound,
+            Rejection::BadRequest(_) => HttpErrorKind::BadRequest,
+            Rejection::BadSpec { .. } => HttpErrorKind::BadSpec,
+            Rejection::BadMessage { .. } => HttpErrorKind::BadMessage,
+            Rejection::Token(TokenRefusal::Invalid) => HttpErrorKind::Unauthenticated,
+            Rejection::Forbidden { .. } | Rejection::Token(TokenRefusal::Insufficient(_)) => HttpErrorKind::Forbidden,
+            _ if rejection.is_unknown_message() => HttpErrorKind::NotFound,
             Rejection::NoSuchPath { .. }
             | Rejection::NoSuchTree(_)
             | Rejection::NoSuchNode(_)
             | Rejection::NoMailbox { .. }
-            | Rejection::Token(TokenRefusal::Missing(_)) => ProblemKind::NotFound,
+            | Rejection::Token(TokenRefusal::Missing(_)) => HttpErrorKind::NotFound,
             Rejection::KindChanged { .. }
             | Rejection::BeingDeleted(_)
             | Rejection::WrongState { .. }
@@ -149,14 +149,16 @@ impl From<Rejection> for HttpProblem {
             | Rejection::NotTransferred { .. }
             | Rejection::NotRestored(_)
             | Rejection::MembersNotChanged { .. }
-            | Rejection::Token(TokenRefusal::Exists(_)) => ProblemKind::Conflict,
-            Rejection::TooMany { .. } => ProblemKind::LimitReached,
-            Rejection::RulesTooOld { .. } => ProblemKind::UpgradeNeeded,
-            Rejection::MailboxFull { .. } => ProblemKind::MailboxFull,
-            Rejection::NoLeader { .. } => ProblemKind::NoLeader,
-            Rejection::Busy { .. } => ProblemKind::Busy,
-            Rejection::Unknown | Rejection::TooLateToTell => ProblemKind::OutcomeUnknown,
-            Rejection::Internal(_) | Rejection::SessionOver(_) | Rejection::OutOfOrder { .. } => ProblemKind::Internal,
+            | Rejection::Token(TokenRefusal::Exists(_)) => HttpErrorKind::Conflict,
+            Rejection::TooMany { .. } => HttpErrorKind::LimitReached,
+            Rejection::RulesTooOld { .. } => HttpErrorKind::UpgradeNeeded,
+            Rejection::MailboxFull { .. } => HttpErrorKind::MailboxFull,
+            Rejection::NoLeader { .. } => HttpErrorKind::NoLeader,
+            Rejection::Busy { .. } => HttpErrorKind::Busy,
+            Rejection::Unknown | Rejection::TooLateToTell => HttpErrorKind::OutcomeUnknown,
+            Rejection::Internal(_) | Rejection::SessionOver(_) | Rejection::OutOfOrder { .. } => {
+                HttpErrorKind::Internal
+            }
         };
         kind.because(rejection)
     }
@@ -171,7 +173,7 @@ impl From<SpecFileError> for HttpProblem {
         });
         Self {
             mistakes: mistakes.collect(),
-            ..ProblemKind::BadSpec.because(&error)
+            ..HttpErrorKind::BadSpec.because(&error)
         }
     }
 }

@@ -11,7 +11,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use tokio::time::Instant;
 
-use super::problem::{HttpProblem, ProblemKind};
+use super::problem::{HttpErrorKind, HttpProblem};
 use crate::http_peer::HttpPeer;
 
 /// Counts the requests of the current second. Older counts are dropped, so the memory is bounded.
@@ -36,7 +36,7 @@ impl RequestRate {
             return Ok(());
         }
         let why = format!("{address} makes more requests than the {limit} a second that --http-rate allows: slow down");
-        Err(ProblemKind::RateLimited.because(why))
+        Err(HttpErrorKind::RateLimited.because(why))
     }
 
     fn admits(&self, address: IpAddr, now: Instant) -> bool {

@@ -45,16 +45,16 @@ use utoipa_axum::routes;
 
 pub use self::document::openapi;
 use self::request::{RouteState, without_unread_body};
-use super::problem::{HttpProblem, ProblemKind};
+use super::problem::{HttpErrorKind, HttpProblem};
 
 type ApiResult<T = Response> = Result<T, HttpProblem>;
 type ApiRoutes = OpenApiRouter<Arc<RouteState>>;
 
 pub(super) fn router(api: Arc<Api>) -> Router {
     let no_route =
-        any(async || ProblemKind::NoRoute.because("there is no such route: GET /v1/openapi.json lists the routes"));
+        any(async || HttpErrorKind::NoRoute.because("there is no such route: GET /v1/openapi.json lists the routes"));
     let wrong_method = async |method: Method| {
-        ProblemKind::WrongMethod.because(format!(
+        HttpErrorKind::WrongMethod.because(format!(
             "this route does not take {method}: the header Allow lists its methods"
         ))
     };
@@ -98,7 +98,7 @@ fn described() -> ApiRoutes {
 async fn guarded(request: Request, next: Next) -> impl IntoResponse {
     let answer = async { ApiResult::Ok(next.run(without_unread_body(request).await?).await) };
     let answered = AssertUnwindSafe(answer).catch_unwind().await;
-    let bug = |_| ProblemKind::Internal.because("internal error: please report this with the log of the node");
+    let bug = |_| HttpErrorKind::Internal.because("internal error: please report this with the log of the node");
     (
         [(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")],
         answered.map_err(bug),

@@ -15,7 +15,7 @@ use super::ApiResult;
 use super::reading::outcome;
 use super::request::{ApiRequest, wait_limit};
 use super::sending::{ContextParams, KeyParams, MessageParams, RawBytes, single_message};
-use crate::http::problem::ProblemKind;
+use crate::http::problem::HttpErrorKind;
 
 const DEFAULT_WAIT: Duration = Duration::from_secs(30);
 /// A free worker answers within milliseconds. The pauses between two looks grow from the first of these to the second.
@@ -75,12 +75,12 @@ pub async fn ask(request: ApiRequest, body: Body) -> ApiResult {
             .map(|(found, _)| found)
         {
             Ok(Found::Asked(Asked::Done { reply })) => return outcome(&ReplyJson::new(id, reply)),
-            Ok(Found::Asked(Asked::Dead { why })) => break (ProblemKind::NoReply, why),
-            Ok(Found::Asked(Asked::Unknown)) => break (ProblemKind::NoReply, sentences::REPLY_FORGOTTEN.into()),
+            Ok(Found::Asked(Asked::Dead { why })) => break (HttpErrorKind::NoReply, why),
+            Ok(Found::Asked(Asked::Unknown)) => break (HttpErrorKind::NoReply, sentences::REPLY_FORGOTTEN.into()),
             Ok(Found::Asked(Asked::Open { attempts, last })) => {
                 seen = sentences::attempts(attempts, last.as_deref());
                 if fail_fast && attempts > *tolerated.get_or_insert(attempts) {
-                    break (ProblemKind::AttemptFailed, seen);
+                    break (HttpErrorKind::AttemptFailed, seen);
                 }
             }
             Ok(_) => return Err(mismatch().into()),
@@ -89,7 +89,7 @@ pub async fn ask(request: ApiRequest, body: Body) -> ApiResult {
         }
         pause = (pause * 3 / 2).min(LONGEST_PAUSE);
         if begun.elapsed() + pause > limit {
-            break (ProblemKind::TimedOut, sentences::reply_is_late(limit, &seen));
+            break (HttpErrorKind::TimedOut, sentences::reply_is_late(limit, &seen));
         }
     };
     Err(kind.because(sentences::no_reply(&id, &of, &why)))

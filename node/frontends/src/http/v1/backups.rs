@@ -21,7 +21,7 @@ use super::request::ApiRequest;
 use super::sending::RawBytes;
 use super::streams::streamed;
 use super::{ApiResult, ApiRoutes};
-use crate::http::problem::{ProblemKind, malformed};
+use crate::http::problem::{HttpErrorKind, malformed};
 
 /// The largest backup that a client may send.
 const MAX_BACKUP: u64 = 4 << 30;
@@ -88,7 +88,7 @@ async fn restore_backup(request: ApiRequest, body: Body) -> ApiResult {
 /// Writes the body to the disk, because a backup must be verified to its end before any of it is used.
 async fn receive(request: &ApiRequest, body: Body) -> ApiResult<DropOnDiskThread<File>> {
     let no_room = |error| Rejection::NotRestored(format!("{} cannot store it: {error}", request.api.own));
-    let stalled = |_| ProblemKind::SlowRequest.because(format!("no part of the body arrived for {REQUEST_LIMIT:?}"));
+    let stalled = |_| HttpErrorKind::SlowRequest.because(format!("no part of the body arrived for {REQUEST_LIMIT:?}"));
     let mut file = request.api.files.scratch_file().await.map_err(no_room)?;
     let announced = body.size_hint().lower();
     let mut parts = body.into_data_stream();
@@ -104,5 +104,5 @@ async fn receive(request: &ApiRequest, body: Body) -> ApiResult<DropOnDiskThread
             .await
             .map_err(no_room)?;
     }
-    Err(ProblemKind::TooLarge.because("the backup is larger than 4 GiB: use `pando cluster snapshot restore`"))
+    Err(HttpErrorKind::TooLarge.because("the backup is larger than 4 GiB: use `pando cluster snapshot restore`"))
 }

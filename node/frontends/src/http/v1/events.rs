@@ -21,7 +21,7 @@ use super::reading::json_line;
 use super::request::{ApiRequest, parsed, wait_limit};
 use super::streams::{EVENT_STREAM, KEEP_ALIVE, streamed};
 use super::{ApiResult, ApiRoutes};
-use crate::http::problem::{HttpProblem, ProblemKind, malformed};
+use crate::http::problem::{HttpErrorKind, HttpProblem, malformed};
 
 /// A client may know an event before this node does. The node has this long to catch up.
 const CATCH_UP: Duration = Duration::from_secs(1);
@@ -146,7 +146,7 @@ impl EventCursor {
                 .await?;
             return Err(match view.confirmed {
                 true => too_old(&format!("there is no event {after}, and the newest is {latest}")),
-                false => ProblemKind::NoLeader.because(sentences::unconfirmed(&view)),
+                false => HttpErrorKind::NoLeader.because(sentences::unconfirmed(&view)),
             });
         }
         Ok(Self {
@@ -245,5 +245,5 @@ async fn newest_event(request: &ApiRequest, after: u64, follow: bool) -> ApiResu
 }
 
 fn too_old(why: &str) -> HttpProblem {
-    ProblemKind::TooOld.because(format!("{why}: continue with after=latest, and read the state again"))
+    HttpErrorKind::TooOld.because(format!("{why}: continue with after=latest, and read the state again"))
 }

@@ -13,7 +13,7 @@ use super::ApiResult;
 use super::reading::outcome;
 use super::request::{ApiRequest, MAX_WAIT};
 use super::sending::RawBytes;
-use crate::http::problem::ProblemKind;
+use crate::http::problem::HttpErrorKind;
 
 /// A file that a majority of the voters has stored.
 #[derive(Serialize, ToSchema)]
@@ -55,7 +55,7 @@ pub async fn await_downloads(request: &ApiRequest, spec: &TreeSpec) -> ApiResult
             {
                 if begun.elapsed() > MAX_WAIT {
                     let why = format!("{name} is still being downloaded, so nothing was changed: apply again");
-                    return Err(ProblemKind::TimedOut.because(why));
+                    return Err(HttpErrorKind::TimedOut.because(why));
                 }
             }
         }

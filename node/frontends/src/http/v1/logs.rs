@@ -19,7 +19,7 @@ use super::ApiResult;
 use super::reading::json_line;
 use super::request::{ApiRequest, parsed};
 use super::streams::{EVENT_STREAM, KEEP_ALIVE, streamed};
-use crate::http::problem::{HttpProblem, ProblemKind, malformed};
+use crate::http::problem::{HttpErrorKind, HttpProblem, malformed};
 
 /// A refusal comes at once, but a followed log may be silent. The response begins after this time at the latest.
 const FIRST_ITEMS: Duration = Duration::from_secs(3);
@@ -159,7 +159,7 @@ fn id_of(position: &LogResume) -> String {
 fn position_of(id: &str) -> ApiResult<LogResume> {
     if id == NO_POSITION {
         let why = "this stream has too many logs to be resumed: ask again with `since`, or follow a narrower path";
-        return Err(ProblemKind::TooOld.because(why));
+        return Err(HttpErrorKind::TooOld.because(why));
     }
     let position = BASE64_URL_SAFE_NO_PAD
         .decode(id)

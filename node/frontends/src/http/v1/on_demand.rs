@@ -13,7 +13,7 @@ use super::children::{ChangedJson, changed};
 use super::files::await_downloads;
 use super::request::{ApiRequest, from_json, parsed};
 use super::{ApiResult, ApiRoutes};
-use crate::http::problem::ProblemKind;
+use crate::http::problem::HttpErrorKind;
 
 /// This leaves room for the largest values, even if JSON escapes each of their characters.
 const MAX_VALUES_BODY: usize = 32 << 10;
@@ -74,7 +74,7 @@ async fn start_task(request: ApiRequest, body: Body) -> ApiResult {
     let (text, _reserved) = request.body(body, spec_file::MAX_FILE as usize).await?;
     let read = move || {
         spec_file::read_task(&tree, from_json(&text)?, time.unwrap_or(ABANDON_AFTER), None)
-            .map_err(|why| ProblemKind::BadSpec.because(why))
+            .map_err(|why| HttpErrorKind::BadSpec.because(why))
     };
     let mut spec = request.api.in_read_queue(read).await??.spec;
     super::specs::fit_to_rules(&request, &mut spec).await?;

@@ -11,7 +11,7 @@ use utoipa::IntoParams;
 
 use super::ApiResult;
 use super::request::ApiRequest;
-use crate::http::problem::{ProblemKind, malformed};
+use crate::http::problem::{HttpErrorKind, malformed};
 
 const DEFAULT_ROWS: u32 = 1_000;
 /// The largest tree fits into one page.
@@ -52,7 +52,7 @@ impl ApiRequest {
                 None => 0,
                 Some(after) => {
                     let gone = || {
-                        ProblemKind::TooOld
+                        HttpErrorKind::TooOld
                             .because(format!("the list has no row {after:?}: start again without `after`"))
                     };
                     rows.iter().position(|row| key(row) == after).ok_or_else(gone)? + 1

@@ -16,7 +16,7 @@ use utoipa::IntoParams;
 
 use super::ApiResult;
 use super::request::ApiRequest;
-use crate::http::problem::ProblemKind;
+use crate::http::problem::HttpErrorKind;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -62,7 +62,7 @@ impl ApiRequest {
             Freshness::Linearizable
         };
         match self.api.query(caller, query, freshness).await {
-            Ok((_, view)) if !view.confirmed && !stale => Err(ProblemKind::NoLeader.because(unconfirmed(&view))),
+            Ok((_, view)) if !view.confirmed && !stale => Err(HttpErrorKind::NoLeader.because(unconfirmed(&view))),
             answer => Ok(answer),
         }
     }

@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{ApiResult, document};
 use crate::http::credentials::authenticate;
-use crate::http::problem::{HttpProblem, ProblemKind, malformed};
+use crate::http::problem::{HttpErrorKind, HttpProblem, malformed};
 use crate::switch::switch;
 
 /// Requests that wait or stream. They may take half of a port's connections, so health checks still get through.
@@ -138,8 +138,9 @@ impl ApiRequest {
                 "compressed bodies are not supported: send the body without Content-Encoding",
             ));
         }
-        let too_large =
-            || ProblemKind::TooLarge.because(format!("the body is too large: this route takes at most {limit} bytes"));
+        let too_large = || {
+            HttpErrorKind::TooLarge.because(format!("the body is too large: this route takes at most {limit} bytes"))
+        };
         let length = body.size_hint().exact().unwrap_or(limit as u64);
         if length > limit as u64 {
             return Err(too_large());
@@ -263,7 +264,7 @@ pub async fn without_unread_body(request: Request) -> ApiResult<Request> {
 }
 
 fn stalled(_: Elapsed) -> HttpProblem {
-    ProblemKind::SlowRequest.because(format!("the body made no progress for {REQUEST_LIMIT:?}"))
+    HttpErrorKind::SlowRequest.because(format!("the body made no progress for {REQUEST_LIMIT:?}"))
 }
 
 /// Reads a body for as long as it makes progress.

@@ -22,7 +22,7 @@ use super::reading::outcome;
 use super::request::{ApiRequest, from_json};
 use super::scheduled::WhenParams;
 use super::{ApiResult, ApiRoutes};
-use crate::http::problem::{HttpProblem, ProblemKind, malformed};
+use crate::http::problem::{HttpErrorKind, HttpProblem, malformed};
 
 /// The largest batch fits into this much JSON, even in base64.
 const MAX_JSON: usize = 4 << 20;
@@ -107,7 +107,7 @@ async fn send_message(request: ApiRequest, body: Body) -> ApiResult {
 async fn send_lines(request: ApiRequest, body: Body) -> ApiResult {
     let (text, _reserved) = request.body(body, MAX_BATCH_BYTES).await?;
     if input::is_wide_text(&text) {
-        return Err(ProblemKind::BadMessage.because("the body looks like UTF-16 or UTF-32: send the lines as UTF-8"));
+        return Err(HttpErrorKind::BadMessage.because("the body looks like UTF-16 or UTF-32: send the lines as UTF-8"));
     }
     let lines = input::without_bom(&text)
         .split_inclusive(|byte| *byte == b'\n')
@@ -267,7 +267,7 @@ impl KeyParams {
 
 fn too_large() -> HttpProblem {
     let limits = format!("{MAX_BATCH} messages and {MAX_BATCH_BYTES} bytes of payloads, ids and headers");
-    ProblemKind::TooLarge.because(format!(
+    HttpErrorKind::TooLarge.because(format!(
         "one request takes at most {limits}: split it; nothing was sent"
     ))
 }

@@ -19,7 +19,7 @@ use super::reading::{StaleParams, outcome, read};
 use super::request::ApiRequest;
 use super::sending::RawBytes;
 use super::{ApiResult, ApiRoutes};
-use crate::http::problem::{ProblemKind, malformed};
+use crate::http::problem::{HttpErrorKind, malformed};
 
 pub fn routes() -> ApiRoutes {
     ApiRoutes::default()
@@ -79,7 +79,7 @@ async fn apply(request: ApiRequest, body: Body) -> ApiResult {
         .in_read_queue(move || spec_file::read_from("spec", None, &text[..]))
         .await??;
     if spec.name != tree {
-        return Err(ProblemKind::BadSpec.because(format!(
+        return Err(HttpErrorKind::BadSpec.because(format!(
             "the spec is named {}, but the URL names {tree}: make them the same",
             spec.name
         )));

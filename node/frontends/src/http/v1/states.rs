@@ -12,7 +12,7 @@ use super::pages::PageParams;
 use super::reading::{StaleParams, outcome};
 use super::request::ApiRequest;
 use super::{ApiResult, ApiRoutes};
-use crate::http::problem::ProblemKind;
+use crate::http::problem::HttpErrorKind;
 
 pub fn routes() -> ApiRoutes {
     ApiRoutes::default()
@@ -121,7 +121,7 @@ async fn existing(request: &ApiRequest) -> ApiResult<(KeyRow, ViewAge)> {
     )
     .await?;
     let missing = || {
-        ProblemKind::NotFound.because(format!(
+        HttpErrorKind::NotFound.because(format!(
             "the key {key:?} of {of} has no state: GET /v1/states{of} lists the keys"
         ))
     };

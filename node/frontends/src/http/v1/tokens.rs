@@ -16,7 +16,7 @@ use super::pages::PageParams;
 use super::reading::{StaleParams, outcome, read};
 use super::request::{ApiRequest, parsed};
 use super::{ApiResult, ApiRoutes};
-use crate::http::problem::ProblemKind;
+use crate::http::problem::HttpErrorKind;
 
 pub fn routes() -> ApiRoutes {
     ApiRoutes::default()
@@ -84,7 +84,7 @@ async fn create_token(request: ApiRequest) -> ApiResult {
     let name = request.name::<TokenName>()?;
     let path = parsed(path.as_deref(), input::path)?;
     let days = days.unwrap_or(DEFAULT_TOKEN_DAYS);
-    let token = new_secret().map_err(|error| ProblemKind::Internal.because(error))?;
+    let token = new_secret().map_err(|error| HttpErrorKind::Internal.because(error))?;
     let change = TokenChange::Create {
         name: name.clone(),
         role,

@@ -19,7 +19,7 @@ use super::pages::PageParams;
 use super::reading::{StaleParams, read};
 use super::request::{ApiRequest, wait_limit};
 use super::{ApiResult, ApiRoutes};
-use crate::http::problem::ProblemKind;
+use crate::http::problem::HttpErrorKind;
 
 const DEFAULT_WAIT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -147,9 +147,9 @@ async fn wait_until_ready(request: ApiRequest) -> ApiResult {
         let problem = match request.read(Query::Settled(path.clone())).await {
             Ok((Found::Settled(settled), _)) => match readiness.judge(begun.elapsed(), &settled) {
                 ReadinessVerdict::Ready => return request.json(&settled),
-                ReadinessVerdict::Hopeless(why) => return Err(ProblemKind::TreeFailed.because(why)),
+                ReadinessVerdict::Hopeless(why) => return Err(HttpErrorKind::TreeFailed.because(why)),
                 ReadinessVerdict::NotYet(seen) => {
-                    ProblemKind::TimedOut.because(sentences::gave_up(&readiness.goal(), limit, &seen))
+                    HttpErrorKind::TimedOut.because(sentences::gave_up(&readiness.goal(), limit, &seen))
                 }
             },
             Ok(_) => return Err(mismatch().into()),
