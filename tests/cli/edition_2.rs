@@ -10,7 +10,7 @@ use super::health_checks::shows;
 use super::{apply_with_mailboxes, one_node, pando, spec_file};
 
 /// Starts a child `/t/w`, whose last argument is a file with this program.
-async fn start(command: &str, program: &str, keys: &str) -> Cluster {
+pub async fn start(command: &str, program: &str, keys: &str) -> Cluster {
     let cluster = one_node().await;
     let (folder, library) = (cluster.folder(), repository().join("protocol/python"));
     let child = format!("id = 'w'\ncommand = [{command}, 'program']\ncwd = {folder:?}\nenv.PYTHONPATH = {library:?}");
@@ -32,7 +32,7 @@ async fn python(handler: &str, keys: &str) -> Cluster {
     start("'python3'", &program(handler), keys).await
 }
 
-fn rows(cluster: &Cluster, command: &str) -> Vec<Value> {
+pub fn rows(cluster: &Cluster, command: &str) -> Vec<Value> {
     pando(cluster, &format!("{command} --output json"))
         .with_code(0)
         .json()
@@ -41,7 +41,7 @@ fn rows(cluster: &Cluster, command: &str) -> Vec<Value> {
         .clone()
 }
 
-fn until_count(cluster: &Cluster, field: &str, count: u64) -> Value {
+pub fn until_count(cluster: &Cluster, field: &str, count: u64) -> Value {
     wait_until_blocking(
         field,
         SOON * 4,
@@ -50,7 +50,7 @@ fn until_count(cluster: &Cluster, field: &str, count: u64) -> Value {
     )
 }
 
-fn read(cluster: &Cluster, file: &str) -> String {
+pub fn read(cluster: &Cluster, file: &str) -> String {
     fs::read_to_string(cluster.folder().join(file)).unwrap_or_default()
 }
 

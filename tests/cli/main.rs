@@ -18,6 +18,7 @@ mod failed_messages;
 mod from_child;
 mod habits;
 mod handover;
+mod hangs;
 mod health_checks;
 mod health_words;
 mod homes;

@@ -20,7 +20,7 @@ use crate::parts::{BYSTANDER, FRAGILE, JOB, KEPT, MEMBER, NEEDY, PATIENT, PINNED
 use crate::surroundings::trace;
 use crate::triggers::{self, Trigger};
 use crate::worker_socket::WorkerSocket;
-use crate::workload::task_worker::TaskWorker;
+use crate::workload::task_worker::{TaskEvent, TaskWorker};
 use crate::workload::{ProgramEvent, Report};
 
 /// How long a program takes to obey its stop signal.
@@ -221,6 +221,9 @@ impl Child {
             self.end_at(now + STOP_MS, EndedHow::Code(1), false);
         }
         let (_, how, is_killed) = self.end.take_if(|(at, ..)| *at <= now)?;
+        for id in self.tasks.iter().flat_map(|tasks| &tasks.leaked) {
+            self.report(ProgramEvent::Task(id.clone(), TaskEvent::LeakEnded), truth);
+        }
         if self.program == CRASHER && how == EndedHow::Code(1) {
             truth.crashes += 1;
             truth.new_crashes.push(Crash {

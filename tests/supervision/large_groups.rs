@@ -186,6 +186,7 @@ fn exits(world: &mut World, path: &Path) {
         refused_line: None,
         unstarted: Vec::new(),
         stderr: None,
+        hangs: Vec::new(),
     };
     let number = world
         .sim

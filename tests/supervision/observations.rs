@@ -30,6 +30,7 @@ fn exited(incarnation: Incarnation) -> Observation {
         refused_line: None,
         unstarted: Vec::new(),
         stderr: None,
+        hangs: Vec::new(),
     };
     Observation::Exited {
         path: path("/t/a"),
@@ -229,6 +230,7 @@ fn the_largest_numbers_are_taken_like_any_other() {
         refused_line: None,
         unstarted: Vec::new(),
         stderr: Some("\n".repeat(9_999)),
+        hangs: Vec::new(),
     };
     let exited = |incarnation, exit| Observation::Exited {
         path: path("/t/a"),

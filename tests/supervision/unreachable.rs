@@ -418,6 +418,7 @@ fn a_repeated_lease_expiry_changes_nothing_and_the_last_report_ends_the_session(
         refused_line: None,
         unstarted: Vec::new(),
         stderr: None,
+        hangs: Vec::new(),
     };
     let observation = Observation::Exited {
         path: path("/t/a"),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pando_protocol::cause::Exit;
 use pando_protocol::golden::Golden;
 use pando_protocol::ids::{Path, SessionId};
 use pando_protocol::mail::{
@@ -40,6 +41,10 @@ pub fn compare(golden: &mut Golden) {
             line(1026, |of: Session| of.cancels, 300),
             line(1027, ended_sender, Some(SenderId::of_client("till"))),
         ],
+    );
+    golden.bytes(
+        "HangFields",
+        &[line(1040, |of: Exit| of.hangs, vec![(300, "it hung".into())])],
     );
     let part = |end| {
         let result = KeptResult {

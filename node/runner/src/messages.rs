@@ -233,4 +233,15 @@ pub struct Remains {
     pub unstarted: Vec<u64>,
     /// The last invalid line that the worker sent on its socket, with the reason why the node refused it.
     pub refused: Option<String>,
+    /// The hang for which the node has asked the worker to stop. It explains the end, even if the worker exits by itself.
+    pub hang: Option<Hang>,
+}
+
+/// A hang that ends a worker after its other messages have finished.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hang {
+    /// The time without progress.
+    pub limit: Duration,
+    /// The delivery number and the error of each hung message that the worker has reported.
+    pub errors: Vec<(u64, String)>,
 }

@@ -26,6 +26,7 @@ mod delivery;
 mod effects;
 mod events;
 mod expiry;
+mod hangs;
 mod ids;
 mod kept_results;
 mod keys;

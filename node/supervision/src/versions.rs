@@ -503,6 +503,12 @@ pub const REMEMBER_SENDERS: RuleChange = RuleChange(RULES_9);
 /// Before, the spec tied it to its last node, and an operator could not change that until the update.
 pub const STAY_BEFORE_UPDATE: RuleChange = RuleChange(RULES_9);
 
+// Version 10
+
+/// A hang that a worker has reported is charged to its message alone, which is retried beside others.
+/// Before, the end of that run counted as a crash on the hung messages.
+pub const CHARGE_REPORTED_HANGS: RuleChange = RuleChange(RULES_10);
+
 impl RuleChange {
     /// The first version of the rules that has this change.
     pub fn version(self) -> u32 {

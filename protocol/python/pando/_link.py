@@ -23,18 +23,23 @@ MAX_LINE = 12 * (1 << 20) + (64 << 10)
 # A handler may report progress in a tight loop. At most one line for each message is written in this many seconds.
 PROGRESS_INTERVAL = 0.02
 TOO_OLD = "this node is too old for keys, state and follow-up messages, so nothing took effect: upgrade it"
-HUNG = "the handler made no progress for %s and was cancelled: raise mailbox.handling_timeout, or call message.progress()"
+HUNG = "the handler hung: it made no progress for %s: raise mailbox.handling_timeout, or call message.progress()"
 
 
 class Link:
     """Reads messages in a thread of its own, so that it sees `stop` while a handler blocks. Collects lines until `flush`."""
 
     def __init__(
-        self, concurrency: int, wake: Callable[[], object] = lambda: None, cancel: Callable[[Message], None] | None = None
+        self,
+        concurrency: int,
+        wake: Callable[[], object] = lambda: None,
+        cancel: Callable[[Message], None] | None = None,
+        survives_hangs: bool = False,
     ) -> None:
         """`wake` is called from any thread, or from a signal handler, if messages have arrived or the worker should stop.
 
         `cancel` is called from the reader's thread if a handler should end. Without it, the node kills a worker whose handler hangs.
+        With it, the node first lets the other messages finish, and does not kill the worker at all if `survives_hangs` is set.
         """
         if not isinstance(concurrency, int) or concurrency < 1:
             raise ValueError(f"concurrency must be a whole number of at least 1, not {concurrency!r}")
@@ -71,7 +76,7 @@ class Link:
             reconfigure(line_buffering=True)  # Otherwise `print` reaches the log late, and not at all after a crash.
         ready = {"type": "ready", "starts": True, "timeouts": True, "limits": True, "withdraws": True, "concurrency": concurrency}
         if cancel:
-            ready["cancels"] = True
+            ready["cancels" if survives_hangs else "reports_hangs"] = True
         self._say(ready)
         self.flush()
         threading.Thread(target=self._read, name="pando-reader", daemon=True).start()
@@ -148,9 +153,12 @@ class Link:
             log(logging.INFO, "message %r was cancelled", message.id)
         else:
             text = HUNG % (f"{message._handling_timeout:g} s" if message._handling_timeout else "too long")
-            log(logging.ERROR, "message %r hung in attempt %d: %s", message.id, message.attempt, text, error=error)
+            # Some lists show the last line of a traceback, which must name the hang and not the cancellation.
+            hang = TimeoutError(text)
+            hang.__cause__ = error
+            log(logging.ERROR, "message %r hung in attempt %d", message.id, message.attempt, error=hang)
             if error is not None:
-                text = error_text(text, traceback_of(error))
+                text = error_text(text, traceback_of(hang))
         self._settle(message, to_line({"type": "failed", "id": message.id, "error": text}))
 
     def flush(self) -> None:
@@ -248,6 +256,8 @@ class Link:
             self._return(line["id"])
             if message := self._running.get(line["id"]):
                 message._is_withdrawn = True
+                if self._cancel:
+                    self._cancel(message)  # A node that does not know `reports_hangs` sends no `cancel`.
             self.flush()
         elif line["type"] == "cancel":
             if self._cancel and (message := self._running.get(line["id"])):

@@ -20,14 +20,16 @@ Handler = Callable[[Message], Any]
 AsyncHandler = Callable[[Message], Awaitable[Any]]
 
 
-def serve(handler: Handler, *, concurrency: int = 1, cancels: bool = True) -> None:
+def serve(handler: Handler, *, concurrency: int = 1, cancels: bool | None = None) -> None:
     """Handles messages until the node stops this worker, and then lets the started ones finish.
 
     An async handler runs in up to `concurrency` tasks. A plain one runs in the calling thread, and in further threads if
     `concurrency` is above 1. What the handler returns is the reply. An exception fails only its message.
 
-    An async handler is cancelled if it hangs, or if somebody cancels its message. `cancels=False` treats it like a plain one:
-    a hang kills the worker, and a cancelled message runs to its end, or until `handling_timeout`.
+    An async handler is cancelled if it hangs, or if somebody cancels its message. After a hang, the other started messages
+    finish, and the node ends this process with all threads of the handler. With `cancels=True`, the process lives on.
+    `cancels=False` treats the handler like a plain one: a hang kills the worker at once, and a cancelled message runs to its
+    end, or until `handling_timeout`.
     """
     if is_async(handler):
         asyncio.run(serve_async(handler, concurrency=concurrency, cancels=cancels))
@@ -45,7 +47,7 @@ def serve(handler: Handler, *, concurrency: int = 1, cancels: bool = True) -> No
         link.finish(was_stopped=link.is_stopping)
 
 
-async def serve_async(handler: AsyncHandler, *, concurrency: int = 1, cancels: bool = True) -> None:
+async def serve_async(handler: AsyncHandler, *, concurrency: int = 1, cancels: bool | None = None) -> None:
     """Like `serve`, for an async handler in an event loop that is already running."""
     loop, changed = asyncio.get_running_loop(), asyncio.Event()
     tasks: dict[Message, asyncio.Task[None]] = {}
@@ -73,7 +75,7 @@ async def serve_async(handler: AsyncHandler, *, concurrency: int = 1, cancels: b
         changed.set()
 
     _forks.watch()
-    link = Link(concurrency, wake, cancel_soon if cancels else None)
+    link = Link(concurrency, wake, cancel_soon if cancels or cancels is None else None, survives_hangs=bool(cancels))
     next_check: asyncio.TimerHandle
 
     def check_signals() -> None:

@@ -25,8 +25,22 @@ class Cancelling(unittest.TestCase):
         self.assertEqual(worker.next(1), ["started a"])
         return worker
 
-    def test_a_hang_fails_with_its_line_and_the_worker_goes_on(self) -> None:
+    def test_by_default_a_hang_is_reported_and_the_other_messages_finish_before_the_exit(self) -> None:
         worker = self.hanging()
+        self.assertEqual((worker.ready["reports_hangs"], "cancels" in worker.ready), (True, False))
+        worker.give("b", payload="raise", key="b")
+        self.assertEqual(worker.next(1), ["started b"])
+        worker.say({"type": "cancel", "id": "a"}, {"type": "stop"})
+        lines = worker.hear()["error"].splitlines()
+        self.assertRegex(lines[0], "^the handler hung: ")
+        self.assertRegex(lines[-1], "^TimeoutError: the handler hung: ")
+        self.assertIn("It hangs here.", "".join(lines))
+        worker.say({"type": "withdraw", "id": "b"})
+        self.assertEqual(worker.hear(), {"type": "failed", "id": "b", "error": "the message was cancelled"})
+        self.assertEqual(worker.process.wait(SOON), 0)
+
+    def test_with_cancels_a_hang_fails_with_its_line_and_the_worker_goes_on(self) -> None:
+        worker = self.hanging(serve="pando.serve(handler, concurrency=2, cancels=True)")
         self.assertIs(worker.ready["cancels"], True)
         worker.say({"type": "cancel", "id": "a"})
         result = worker.hear()
@@ -51,7 +65,8 @@ class Cancelling(unittest.TestCase):
         self.assertEqual((worker.process.wait(SOON), worker.output()), (0, "cleaned up\n"))
 
     def test_a_worker_can_decline_cancellations(self) -> None:
-        self.assertNotIn("cancels", self.hanging(serve="pando.serve(handler, cancels=False)").ready)
+        ready = self.hanging(serve="pando.serve(handler, cancels=False)").ready
+        self.assertEqual(ready.keys() & {"cancels", "reports_hangs"}, set())
 
     def test_a_withdrawn_message_never_starts_and_its_id_can_be_used_again(self) -> None:
         for kind in "def", "async def":

@@ -26,7 +26,7 @@ class PlainHandler(unittest.TestCase):
 
     def test_the_result_is_the_reply_if_somebody_asked(self) -> None:
         worker = self.worker()
-        abilities = ["starts", "timeouts", "limits", "withdraws", *(["cancels"] if self.kind == "async def" else [])]
+        abilities = ["starts", "timeouts", "limits", "withdraws", *(["reports_hangs"] if self.kind == "async def" else [])]
         self.assertEqual(worker.ready, {"type": "ready", "concurrency": self.concurrency, **dict.fromkeys(abilities, True)})
         for value, fields in [
             ("None", {}),

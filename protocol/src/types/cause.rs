@@ -46,6 +46,10 @@ pub struct Exit {
     /// had capacity to start one. They are listed because the worker may have crashed while it parsed one of them.
     #[serde(default, with = "added::Unstarted")]
     pub unstarted: Vec<u64>,
+    /// The delivery number and the error of each message whose hang the worker has reported. The node has kept these
+    /// results back, so that no retry runs beside what is left of its handler. An error may be empty to save room.
+    #[serde(default, with = "added::ReportedHangs")]
+    pub hangs: Vec<(u64, String)>,
 }
 
 impl Exit {
@@ -62,6 +66,7 @@ impl Exit {
             refused_line: None,
             limit: None,
             unstarted: Vec::new(),
+            hangs: Vec::new(),
         }
     }
 }
@@ -88,7 +93,7 @@ pub enum ExitHow {
     Unready(Duration),
     /// The reaper of the run was killed, and the guard killed the remaining processes.
     ReaperLost,
-    /// A worker worked on a message without progress for this long, and its node killed it.
+    /// A worker worked on a message without progress for this long, and its node ended it.
     Hung(Duration),
     /// A worker held messages and started none for this long, and its node killed it.
     Idle(Duration),

@@ -127,6 +127,10 @@ pub enum NodeRole {
 
 /// A runner's report to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "`Exited` is released, so its field cannot be boxed"
+)]
 pub enum Observation {
     /// The process was started.
     Started {

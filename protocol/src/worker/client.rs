@@ -38,7 +38,7 @@ const READ_BYTES: usize = 64 << 10;
 /// Outgoing lines are buffered until a flush, or until they have this many bytes.
 const WRITE_BYTES: usize = 64 << 10;
 /// The error of a handler that was dropped.
-const HUNG: &str = "it made no progress within the handling_timeout, and was cancelled: raise mailbox.handling_timeout, \
+const HUNG: &str = "the handler hung: it made no progress within the handling_timeout: raise mailbox.handling_timeout, \
                     or call progress() more often";
 
 /// Why a worker cannot go on.
@@ -126,7 +126,7 @@ pub struct Worker {
     /// Set if a cancelled handler ends by itself. Otherwise it is dropped.
     cancellations: Option<Cancellations>,
     timeouts: bool,
-    cancels_hangs: bool,
+    cancels_hangs: Option<bool>,
     has_warned_of_prefetch: bool,
     pub(super) logs_failures: bool,
     pub(super) format: Format,
@@ -195,7 +195,7 @@ impl Worker {
             progress: mpsc::unbounded_channel(),
             cancellations: None,
             timeouts: false,
-            cancels_hangs: true,
+            cancels_hangs: None,
             has_warned_of_prefetch: false,
             logs_failures: false,
             format: Format::Json,
@@ -242,17 +242,22 @@ impl Worker {
         self
     }
 
-    /// Sets whether a handler that exceeds the `handling_timeout` is ended alone, which is the default. Otherwise the
-    /// node kills the whole worker. Choose that if a handler may hang in a thread or process that would outlive it.
+    /// Chooses what happens if a handler exceeds the `handling_timeout`.
+    ///
+    /// By default, its future is dropped, and the other started messages get one more `handling_timeout` to finish. The
+    /// node then kills the worker, which also ends the handler's threads and processes, and retries the message.
+    ///
+    /// With `true`, the worker lives on, so the work that the handler has spawned can run beside its retry. With
+    /// `false`, the node kills the worker at once.
     #[must_use]
     pub fn cancels_hangs(mut self, cancels: bool) -> Self {
-        self.cancels_hangs = cancels;
+        self.cancels_hangs = Some(cancels);
         self
     }
 
     /// Promises that a handler ends and fails soon after its message appears in the returned set. If a message hangs or
-    /// is cancelled by its id, the worker then puts it there instead of dropping its handler. Call this before the
-    /// worker runs.
+    /// is cancelled by its id, the worker then puts it there instead of dropping its handler, and lives on.
+    /// Call this before the worker runs.
     pub fn cancellations(&mut self) -> Cancellations {
         self.cancellations.get_or_insert_default().clone()
     }
@@ -260,7 +265,8 @@ impl Worker {
     /// Handles messages until the node sends `stop`, SIGTERM arrives, or the node is gone. The worker then finishes the
     /// started messages, and returns the others to the node. If the handler panics, only its own message fails.
     ///
-    /// If a message hangs or is cancelled by its id, the future of its handler is dropped.
+    /// If a message hangs or is cancelled by its id, the future of its handler is dropped. A hang also ends the worker,
+    /// as [`Self::cancels_hangs`] describes.
     pub async fn run<H, F, R>(self, handle: H) -> Result<(), WorkerError>
     where
         H: Fn(Message) -> F,
@@ -479,8 +485,10 @@ impl Worker {
                 prefetch: self.prefetch,
                 concurrency,
             };
+            let cancels_hangs = self.cancels_hangs.or(self.cancellations.is_some().then_some(true));
             let extensions = Extensions {
-                cancels: can_end_handlers && self.cancels_hangs,
+                cancels: can_end_handlers && cancels_hangs == Some(true),
+                reports_hangs: can_end_handlers && cancels_hangs.is_none(),
                 limits: true,
                 withdraws: true,
                 timeouts: self.timeouts,

@@ -41,6 +41,10 @@ pub struct Extensions {
     /// The worker wants a `withdraw` line if a message that it holds is cancelled by its id.
     #[serde(skip_serializing_if = "std::ops::Not::not", deserialize_with = "is_true")]
     pub withdraws: bool,
+    /// The worker can end one handler, but work of a hung one may live on. If a message hangs, the node sends `cancel`
+    /// and `stop`, and kills the worker once it holds no other message. `cancels` takes precedence.
+    #[serde(skip_serializing_if = "std::ops::Not::not", deserialize_with = "is_true")]
+    pub reports_hangs: bool,
 }
 
 impl Extensions {

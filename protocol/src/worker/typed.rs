@@ -21,8 +21,8 @@ use crate::types::mail::{Headers, NewMessage, Payload};
 /// All handlers share the task of the caller, so use `tokio::task::spawn_blocking` for long computations. A handler that can
 /// take longer than the mailbox's `handling_timeout` must call [`Incoming::progress`].
 ///
-/// If a message hangs or is cancelled by its id, the future of its handler is dropped, and the others keep running.
-/// Threads and tasks that it has spawned do not end with it. See [`Worker::cancels_hangs`].
+/// If a message hangs or is cancelled by its id, the future of its handler is dropped. After a hang, the others finish,
+/// and the node ends the process with all that the handler has spawned. See [`Worker::cancels_hangs`].
 ///
 /// ```no_run
 /// use pando_protocol::worker::{Failure, Incoming, WorkerError, serve};
@@ -366,8 +366,10 @@ mod tests {
             let (reader, mut writer) = listener.accept().await.unwrap().0.into_split();
             let mut lines = BufReader::new(reader).lines();
             let mut expect = async |wanted: &str| while lines.next_line().await.unwrap().expect(wanted) != wanted {};
-            expect(r#"{"type":"ready","starts":true,"concurrency":2,"cancels":true,"limits":true,"withdraws":true}"#)
-                .await;
+            expect(
+                r#"{"type":"ready","starts":true,"concurrency":2,"limits":true,"withdraws":true,"reports_hangs":true}"#,
+            )
+            .await;
             let messages = [
                 r#"{"type":"message","id":"a","attempt":1,"life":1,"payload":"5","key":"k","state":"1"}"#,
                 r#"{"type":"message","id":"b","attempt":1,"life":1,"payload":"0"}"#,

@@ -478,6 +478,7 @@ impl Bed {
             refused_line: None,
             unstarted: Vec::new(),
             stderr,
+            hangs: Vec::new(),
         };
         self.observe_of(text, |path, incarnation| Observation::Exited {
             path,

@@ -36,6 +36,8 @@ pub struct Attempts {
     charged_crashes: u32,
     /// Those that the cluster must know, but that it may have blamed on several tasks.
     shared_crashes: u32,
+    /// The session in which the thread of a hung attempt still runs.
+    leaked_in: Option<SessionId>,
     /// How, where and when the last run ended.
     last: Option<(TaskEvent, SessionId, u64)>,
 }
@@ -47,7 +49,14 @@ impl Attempts {
         self.was_rejected |= event == TaskEvent::Rejected;
         self.crashes += u32::from(is_crash);
         self.failures += u32::from(is_crash || matches!(event, TaskEvent::Failed | TaskEvent::AskedForDelay));
-        self.last = (!report.is_ending).then(|| (event, report.session, now()));
+        match event {
+            TaskEvent::Leaked => self.leaked_in = Some(report.session),
+            TaskEvent::LeakEnded => self.leaked_in = None,
+            _ => {}
+        }
+        // The node keeps a reported hang until the end of the process, and it counts even if that was asked to stop.
+        let counts = !report.is_ending || event == TaskEvent::LeakEnded;
+        self.last = counts.then(|| (event, report.session, now()));
     }
 
     pub fn check_begin(
@@ -67,6 +76,9 @@ impl Attempts {
                 ),
             );
         }
+        if self.leaked_in.take().is_some_and(is_stable) {
+            violate(EXACT, format!("{id} runs beside the thread of its hung attempt"));
+        }
         if before > 0 && !is_redelivered {
             violate(EXACT, format!("{id} runs again, but is not marked as redelivered"));
         }
@@ -79,7 +91,10 @@ impl Attempts {
             }
             TaskEvent::Failed => (true, policy.delay_after(before)),
             TaskEvent::AskedForDelay => (true, REQUESTED_DELAY_MS),
-            TaskEvent::Cancelled | TaskEvent::Hung { is_alone: true } | TaskEvent::Crashed { is_alone: true } => {
+            TaskEvent::Cancelled
+            | TaskEvent::LeakEnded
+            | TaskEvent::Hung { is_alone: true }
+            | TaskEvent::Crashed { is_alone: true } => {
                 self.charged_crashes += 1;
                 (true, 0)
             }
@@ -87,7 +102,7 @@ impl Attempts {
                 self.shared_crashes += 1;
                 (false, 0)
             }
-            TaskEvent::Began { .. } | TaskEvent::Returned | TaskEvent::Interrupted => (false, 0),
+            TaskEvent::Began { .. } | TaskEvent::Returned | TaskEvent::Interrupted | TaskEvent::Leaked => (false, 0),
         };
         chances::note(EXACT);
         if delay > 0 {

@@ -19,10 +19,25 @@ pub struct MailPolicy {
     pub workers: usize,
     /// How many messages a worker handles at once. With 0, it handles one and sends no `started` line.
     concurrency: u32,
-    pub cancels: bool,
+    pub hangs: HangHandling,
     pub keeps_results: bool,
     pub gives_notices: bool,
     needs_database: bool,
+}
+
+/// What a worker's `ready` line says about its hangs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HangHandling {
+    /// It cannot end a handler, so it is killed at once.
+    Killed,
+    /// It ends the handler, and lives on.
+    Cancelled,
+    /// It ends the handler, and is killed after its other messages.
+    Reported,
+}
+
+impl HangHandling {
+    pub const ALL: [Self; 3] = [Self::Killed, Self::Cancelled, Self::Reported];
 }
 
 impl MailPolicy {
@@ -39,7 +54,11 @@ impl MailPolicy {
             timeout_ms: 30_000,
             workers: random.pick(&[1, 2, 2, 3]),
             concurrency: random.pick(&[0, 1, 1, 4]),
-            cancels: random.percent(60),
+            hangs: match random.within(0..100) {
+                0..30 => HangHandling::Cancelled,
+                30..60 => HangHandling::Reported,
+                _ => HangHandling::Killed,
+            },
             keeps_results: random.percent(40),
             gives_notices: random.percent(40),
             needs_database: random.percent(50),
@@ -92,7 +111,7 @@ impl MailPolicy {
             self.edition,
             self.timeout_ms,
             self.concurrency,
-            u8::from(self.cancels),
+            self.hangs as u8,
             u8::from(self.needs_database),
             self.workers,
             self.keys.join(", ")

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use serde_json::{Value, json};
 
+use super::policies::HangHandling;
 use crate::chances;
 use crate::surroundings::violate;
 use crate::triggers::{self, Trigger};
@@ -92,6 +93,10 @@ pub enum TaskEvent {
     Crashed {
         is_alone: bool,
     },
+    /// The handler has reported its hang, but its thread runs on.
+    Leaked,
+    /// That thread has ended with its process.
+    LeakEnded,
     /// The worker was told to stop while the handler ran, so its hang may be free.
     Interrupted,
 }
@@ -101,7 +106,9 @@ pub struct TaskWorker {
     timeout_ms: u64,
     concurrency: usize,
     reports_starts: bool,
-    cancels: bool,
+    hangs: HangHandling,
+    /// The tasks whose hang it has reported. Their threads run until the process ends.
+    pub leaked: Vec<String>,
     needs_database: bool,
     waiting: VecDeque<Value>,
     running: Vec<Handler>,
@@ -130,8 +137,13 @@ impl TaskWorker {
         let argument = |index: usize| command[index].parse::<u64>().expect("a number");
         let concurrency = argument(2).max(1) as usize;
         let reports_starts = argument(2) > 0;
-        let cancels = argument(3) > 0;
-        let mut ready = json!({"type": "ready", "cancels": cancels, "withdraws": cancels});
+        let hangs = HangHandling::ALL[argument(3) as usize];
+        let mut ready = json!({
+            "type": "ready",
+            "cancels": hangs == HangHandling::Cancelled,
+            "reports_hangs": hangs == HangHandling::Reported,
+            "withdraws": hangs != HangHandling::Killed,
+        });
         if reports_starts {
             ready["starts"] = true.into();
             ready["concurrency"] = concurrency.into();
@@ -142,7 +154,8 @@ impl TaskWorker {
             timeout_ms: argument(1),
             concurrency,
             reports_starts,
-            cancels,
+            hangs,
+            leaked: Vec::new(),
             needs_database: argument(4) > 0,
             waiting: VecDeque::new(),
             running: Vec::new(),
@@ -155,9 +168,9 @@ impl TaskWorker {
 
     /// Whether a handler hangs that only the end of the process can end.
     pub fn deserves_kill(&self) -> bool {
-        self.running
-            .iter()
-            .any(|handler| handler.is_overdue && (!self.cancels || handler.kind == TaskKind::Deaf))
+        let is_stuck = |handler: &Handler| self.hangs == HangHandling::Killed || handler.kind == TaskKind::Deaf;
+        let mut overdue = self.running.iter().filter(|handler| handler.is_overdue);
+        !self.leaked.is_empty() || overdue.any(is_stuck)
     }
 
     pub fn work(&mut self, now: u64, is_database_away: bool) {
@@ -213,7 +226,7 @@ impl TaskWorker {
     fn cancel(&mut self, index: usize) {
         let handler = &self.running[index];
         chances::note("a handler gets its time");
-        if !self.cancels || !(handler.is_overdue || handler.is_withdrawn) {
+        if self.hangs == HangHandling::Killed || !(handler.is_overdue || handler.is_withdrawn) {
             violate(
                 "a handler gets its time",
                 format!("{} is cancelled without a reason", handler.id),
@@ -223,6 +236,10 @@ impl TaskWorker {
             let handler = self.running.remove(index);
             self.socket
                 .send(&json!({"type": "failed", "id": handler.id, "error": "cancelled"}));
+            if self.hangs == HangHandling::Reported && !handler.is_withdrawn {
+                self.leaked.push(handler.id.clone());
+                self.events.push((handler.id.clone(), TaskEvent::Leaked));
+            }
             self.events.push((handler.id, TaskEvent::Cancelled));
         }
     }

@@ -10,7 +10,7 @@ use pando_supervision::mail::Mailbox;
 
 use super::attempts::Attempts;
 use super::outcomes::{CANCEL_HOLDS, Outcomes, check_status};
-use super::policies::MailPolicy;
+use super::policies::{HangHandling, MailPolicy};
 use super::task_worker::{TaskEvent, TaskKind};
 use super::{ProgramEvent, Report};
 use crate::charges::is_current;
@@ -116,7 +116,8 @@ impl Tasks {
         // A handler that ignores its cancellation gets a second timeout, which begins with the event `Hung`.
         self.busy_until = self.busy_until.max(now() + self.policy.timeout_ms);
         self.outcomes.take_answers();
-        self.outcomes.check_event(id, *event, report, self.policy.cancels);
+        let can_cancel = self.policy.hangs != HangHandling::Killed;
+        self.outcomes.check_event(id, *event, report, can_cancel);
         let attempts = self.attempts.entry(id.clone()).or_default();
         match *event {
             TaskEvent::Began {

@@ -1,6 +1,7 @@
 //! Tests that bad messages do not delay good ones, and that an outage causes few retries.
 
 use pando_protocol::cause::ExitHow;
+use pando_protocol::spec::MailboxSpec;
 use pando_supervision::RULES;
 
 use super::handlers::*;
@@ -171,5 +172,49 @@ fn the_error_of_a_hang_names_the_key_and_the_call() {
         story.end(0, &[1], ExitHow::Hung(secs(30)));
         let why = story.attempts(1)[0].error_line().to_owned();
         assert_eq!(why.contains("handling_timeout or call progress()"), rules > 8, "{why}");
+    }
+}
+
+#[test]
+fn a_reported_hang_is_charged_to_its_message_alone_which_is_retried_beside_others() {
+    for rules in [9, RULES] {
+        let mut story = Story::under(rules, &["n1"], pool_of_one());
+        story.send(3);
+        story.report_hang(0, 1, "the handler hung\n  in line 7");
+        assert_eq!([1, 2, 3].map(|number| story.charged(number)), [1, 0, 0]);
+        assert_eq!(story.paid(0), 0);
+        story.advance(secs(1));
+        story.until_ready(0);
+        let is_new = rules > 9;
+        assert_eq!(story.attempts(1)[0].why.contains("line 7"), is_new);
+        assert_eq!(story.holds(0) == [1, 2, 3], is_new);
+    }
+}
+
+#[test]
+fn three_reported_hangs_make_a_dead_letter_and_an_empty_error_still_names_the_hang() {
+    let mut story = Story::under(RULES, &["n1"], pool_of_one());
+    story.send(1);
+    for _ in 0..3 {
+        story.report_hang(0, 1, "");
+        story.advance(secs(1));
+        story.until_ready(0);
+    }
+    assert_eq!((story.dead(), story.paid(0)), (vec![1], 0));
+    assert!(story.attempts(1)[2].error_line().starts_with("hung"));
+}
+
+#[test]
+fn the_end_after_a_hang_costs_no_budget_if_the_late_handler_has_finished() {
+    let mut story = Story::under(RULES, &["n1"], pool_of_one());
+    story.end(0, &[], ExitHow::Hung(secs(30)));
+    assert_eq!(story.paid(0), 0);
+}
+
+fn pool_of_one() -> PoolSettings {
+    PoolSettings {
+        count: 1,
+        mailbox: MailboxSpec::of_edition_2(),
+        ..PoolSettings::default()
     }
 }

@@ -187,6 +187,7 @@ pub fn observations() -> Vec<Observation> {
             limit: None,
             refused_line: None,
             unstarted: Vec::new(),
+            hangs: Vec::new(),
             stderr: Some("boom\n".into()),
         },
         started: vec![299, 300],

@@ -9,6 +9,8 @@
 //!
 //! This module only decides that a worker must be killed. The task that manages all runs of the node kills it.
 
+mod hang;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ use pando_protocol::worker::{
 };
 use tokio::time::Instant;
 
+use self::hang::EndAfterHang;
 use super::limits::WorkerLimits;
 use super::window::{BATCH_AFTER, DeliveryWindow, Load};
 use crate::messages::{KillReason, Remains};
@@ -40,7 +43,7 @@ const QUOTED_BYTES: usize = 120;
 /// dying process closes a moment before the node learns of the exit.
 const CLOSED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The error of a hung message that its worker returns instead of failing it.
-const RETURNED_AFTER_HANG: &str = "it made no progress within the handling_timeout, and was cancelled: raise \
+const RETURNED_AFTER_HANG: &str = "the handler hung: it made no progress within the handling_timeout: raise \
                                    mailbox.handling_timeout, or report progress more often";
 
 /// What the node must do after a worker's line or a timeout: send reports to the cluster, and perhaps kill the worker.
@@ -101,6 +104,8 @@ pub struct WorkerState {
     extensions: Extensions,
     /// The deliveries whose handlers the worker was asked to end.
     cancelled: BTreeSet<u64>,
+    /// Set once a handler has hung, if the worker may finish its other messages before it is killed.
+    after_hang: Option<EndAfterHang>,
     /// The deliveries at the worker whose messages were cancelled by their ids.
     withdrawn: BTreeSet<u64>,
     /// The ids of the messages that the worker has failed since its last success, up to `suspect_after`.
@@ -152,6 +157,7 @@ impl WorkerState {
             last_sign_of_life: None,
             extensions: Extensions::default(),
             cancelled: BTreeSet::new(),
+            after_hang: None,
             withdrawn: BTreeSet::new(),
             failed: BTreeSet::new(),
             idle_since: None,
@@ -232,7 +238,7 @@ impl WorkerState {
 
     /// A worker expects `cancel` only for a message that it has started.
     fn cancel_if_withdrawn(&mut self, number: u64, now: Instant) {
-        if self.extensions.cancels
+        if (self.extensions.cancels || self.extensions.reports_hangs)
             && self.withdrawn.contains(&number)
             && !self.cancelled.contains(&number)
             && matches!(self.held.get(&number), Some(DeliveryStage::Started { .. }))
@@ -243,7 +249,7 @@ impl WorkerState {
 
     /// Asks the worker to stop. It gets no further messages, and its timeouts no longer apply.
     pub fn stop(&mut self) {
-        if !std::mem::replace(&mut self.stopping, true) {
+        if !std::mem::replace(&mut self.stopping, true) && self.after_hang.is_none() {
             self.lines.push_back(ToWorker::Stop);
         }
     }
@@ -258,6 +264,9 @@ impl WorkerState {
         let Some(since) = self.held_up.take() else { return };
         let later = |at: Instant| at + now.saturating_duration_since(at.max(since));
         self.began = self.began.map(later);
+        if let Some(after_hang) = &mut self.after_hang {
+            after_hang.since = later(after_hang.since);
+        }
         self.idle_since = self.idle_since.map(later);
         self.last_sign_of_life = self.last_sign_of_life.map(later);
         self.waiting.iter_mut().for_each(|(_, since, _)| *since = later(*since));
@@ -301,6 +310,9 @@ impl WorkerState {
         }
         self.update_window(now);
         self.restore_prefetch(outputs);
+        if self.numbers.is_empty() {
+            self.go_on_after_hang(now, outputs);
+        }
     }
 
     fn parse(&mut self, line: &[u8]) -> Result<FromWorker, String> {
@@ -327,6 +339,9 @@ impl WorkerState {
     pub fn deadline(&self) -> Option<Instant> {
         if self.stopping || self.held_up.is_some() || self.verdict.is_some() {
             return None;
+        }
+        if let Some(after_hang) = &self.after_hang {
+            return Some(self.deadline_after_hang(after_hang));
         }
         let back = self
             .waiting
@@ -374,6 +389,9 @@ impl WorkerState {
         if self.deadline().is_none_or(|deadline| deadline > now) {
             return;
         }
+        if self.after_hang.is_some() {
+            return self.go_on_after_hang(now, outputs);
+        }
         if self.batches_at().is_some_and(|at| at <= now) {
             self.failed.clear();
         }
@@ -387,10 +405,13 @@ impl WorkerState {
         let is_over = |since: Option<Instant>, limit| since.is_some_and(|since| now >= since + limit);
         let hung = self.last_progress.iter().take_while(|(at, _)| *at + limit <= now);
         let deliveries: BTreeSet<u64> = hung.map(|(_, number)| *number).collect();
+        let is_new_hang = !deliveries.is_empty() && self.cancelled.is_disjoint(&deliveries);
         let verdict = if is_over(self.closed_since, CLOSED_TIMEOUT) {
             KillReason::Closed
-        } else if !deliveries.is_empty() && self.extensions.cancels && self.cancelled.is_disjoint(&deliveries) {
+        } else if is_new_hang && self.extensions.cancels {
             return self.cancel(&deliveries, now);
+        } else if is_new_hang && self.extensions.reports_hangs {
+            return self.stop_after_hang(deliveries, now, outputs);
         } else if !deliveries.is_empty() {
             KillReason::Hung {
                 limit,
@@ -506,11 +527,16 @@ impl WorkerState {
             .held
             .iter()
             .filter(|(_, stage)| may_be_the_cause && **stage == DeliveryStage::Given);
-        Remains {
+        let remains = Remains {
             started,
             blamed,
             unstarted: given.map(|(number, _)| *number).collect(),
             refused,
+            hang: None,
+        };
+        match &self.after_hang {
+            Some(after_hang) => after_hang.complete(remains, self.limits.handling_timeout),
+            None => remains,
         }
     }
 
@@ -533,7 +559,8 @@ impl WorkerState {
 
     fn may_give(&self) -> bool {
         // A message stays queued on the node while the worker already holds as many as it may.
-        !self.waiting.is_empty() && !self.stopping && self.readiness.is_some() && self.free_capacity() > 0
+        let is_ending = self.stopping || self.after_hang.is_some();
+        !self.waiting.is_empty() && !is_ending && self.readiness.is_some() && self.free_capacity() > 0
     }
 
     /// The most messages that the worker may hold: the lower of its own prefetch and that of its mailbox. There is no
@@ -843,7 +870,10 @@ impl WorkerState {
             };
             self.asked.remove(&number);
             self.keyed.remove(&number);
-            outputs.settlements.push(Settlement { hand: number, word });
+            let after_hang = self.after_hang.as_mut();
+            if !after_hang.is_some_and(|after_hang| after_hang.keeps_back(number, outcome)) {
+                outputs.settlements.push(Settlement { hand: number, word });
+            }
             if !is_withdrawn {
                 self.note_result(&id, outcome, outputs);
             }

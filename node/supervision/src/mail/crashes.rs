@@ -63,6 +63,7 @@ impl Mail<'_> {
             return Blame::default();
         };
         self.mail_changed(at);
+        let has_hung = self.charge_hangs(at, run, over, cause);
         let class = cause.outermost().map(|cause| cause.class);
         let excuse = run
             .stopping
@@ -121,6 +122,7 @@ impl Mail<'_> {
         }
         if suspects.is_empty() {
             return Blame {
+                messages: (has_hung && excuse.is_none()).then(|| format!("nobody: a message of {at} hung")),
                 is_recycled,
                 ..Blame::default()
             };

@@ -296,6 +296,12 @@ fields! {
     1025 MessageCancelled: Detail since 9, "whether a running message was cancelled";
     1026 SessionCancels: Detail since 9, "the number of a node's deliveries that were cancelled";
     1027 EndedSender: Detail since 9, "the sender of a message that is done";
+
+    // Hangs: 1040 to 1049.
+    1040 ReportedHangs: Detail since 10, "the errors of the handlers that have hung";
+
+    // Problems: 1050 to 1059.
+    1050 ProblemAffects: Detail since 10, "the subjects that a problem affects";
 }
 
 /// The Raft command with which the leader records the version that a node supports.

@@ -51,9 +51,19 @@ async fn hang_unless_good(message: &mut Incoming<String>) -> Result<String, Fail
 }
 
 #[test]
-fn a_hung_handler_is_dropped_and_the_worker_goes_on() {
+fn by_default_a_worker_reports_a_hang_and_leaves_its_end_to_the_node() {
     let mut node = start(|worker| worker, hang_unless_good);
-    node.expect(r#""cancels":true"#);
+    node.expect(r#""concurrency":1,"limits":true,"withdraws":true,"reports_hangs":true}"#);
+    node.say("message", &["a"]);
+    node.expect(r#""started","id":"a""#);
+    node.say("cancel", &["a"]);
+    node.expect(r#""id":"a","error":"the handler hung: "#);
+}
+
+#[test]
+fn with_cancels_hangs_a_hung_handler_is_dropped_and_the_worker_goes_on() {
+    let mut node = start(|worker| worker.cancels_hangs(true), hang_unless_good);
+    node.expect(r#""cancels":true,"limits":true,"withdraws":true}"#);
     node.say("message", &["a", "good"]);
     node.expect(r#""started","id":"a""#);
     node.say("cancel", &["a"]);

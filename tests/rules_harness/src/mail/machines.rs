@@ -282,6 +282,9 @@ impl Machine {
             }
             Kind::Hang => {
                 self.end(incarnation, ExitHow::Hung(Duration::from_secs(30)), now, copies);
+                if hand.is_multiple_of(2) {
+                    self.runner.report_hang(hand, "the handler hung");
+                }
                 return WorkOutcome::Here;
             }
             Kind::KillsNode => return WorkOutcome::NodeDies,

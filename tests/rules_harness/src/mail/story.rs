@@ -203,6 +203,17 @@ impl Story {
         self.settle();
     }
 
+    /// A worker reports that it hangs on this message, and its node then ends it.
+    pub fn report_hang(&mut self, index: u32, number: u64, error: &str) {
+        let (node, hand) = (self.node_of(index), self.hand(number));
+        let incarnation = self.sim.cluster.run(&self.worker(index)).expect("it runs").incarnation;
+        let (now, copies) = (self.sim.now, &mut self.sim.copies);
+        let machine = self.sim.machines.get_mut(&node).expect("it is known");
+        machine.end(incarnation, ExitHow::Hung(Duration::from_secs(30)), now, copies);
+        machine.runner.report_hang(hand, error);
+        self.settle();
+    }
+
     /// Time passes until a worker is ready again.
     pub fn until_ready(&mut self, index: u32) {
         for _ in 0..1_000 {

@@ -573,6 +573,7 @@ impl Generator {
                     refused_line: None,
                     unstarted: Vec::new(),
                     stderr: None,
+                    hangs: Vec::new(),
                 };
                 Observation::Exited {
                     path,

@@ -161,6 +161,7 @@ impl Load {
             refused_line: None,
             unstarted: Vec::new(),
             stderr: None,
+            hangs: Vec::new(),
         };
         let incarnation = self.run(child).incarnation;
         self.report(

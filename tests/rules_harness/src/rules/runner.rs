@@ -521,6 +521,7 @@ impl Runner {
             refused_line: None,
             unstarted: Vec::new(),
             stderr: stderr.map(str::to_owned),
+            hangs: Vec::new(),
         };
         run.has_crashed = run.state == Local::Running;
         run.state = Local::Over;
@@ -539,6 +540,14 @@ impl Runner {
     pub fn accuse(&mut self, hands: Vec<u64>, unstarted: Vec<u64>) {
         if let Some((_, Observation::Exited { started, exit, .. })) = self.outbox.back_mut() {
             (*started, exit.unstarted) = (hands, unstarted);
+        }
+    }
+
+    /// Lets the last exit blame only this delivery, whose hang the worker has reported.
+    pub fn report_hang(&mut self, hand: u64, error: &str) {
+        if let Some((_, Observation::Exited { started, exit, .. })) = self.outbox.back_mut() {
+            *started = vec![hand];
+            exit.hangs = vec![(hand, error.into())];
         }
     }
 

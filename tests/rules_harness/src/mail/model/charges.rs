@@ -103,6 +103,15 @@ impl MailboxModel {
         }
     }
 
+    /// Whether a run has ended for a hang, and no message is left to blame. Its hung messages have been settled.
+    pub(super) fn is_explained_by_hang(&self, run: &Run, started: &[u64], exit: &Exit) -> bool {
+        let is_blamed = |entry: &Entry| match &entry.place {
+            Place::Held(held) => held.incarnation == run.incarnation && started.contains(&held.number),
+            _ => false,
+        };
+        matches!(exit.how, ExitHow::Hung(_)) && self.all(is_blamed).is_empty()
+    }
+
     /// Nothing forgives a failure, or a crash on one message.
     fn charge(&mut self, number: u64, is_crash: bool, now: Duration) {
         let entry = self.entry(number);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{DeathKind, Leftover, Letters, NewMessage, Treatment};
+use pando_protocol::mail::{DeathKind, Leftover, Letters, NewMessage, Treatment, Word};
 use pando_protocol::message::{Change, Changed, MailChanged};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{MailboxSpec, SupervisorSpec, TreeSpec, Work};
@@ -44,7 +44,16 @@ impl MailboxModel {
                     }
                     let asked =
                         run.stopping.is_some() || matches_exit_rule || payers::is_stopped_with_its_node(step, exit);
-                    let free = self.end_run(path, run, started, exit, asked, step);
+                    for (hand, error) in &exit.hangs {
+                        let error = error.clone();
+                        let word = match self.spec.max_crashes {
+                            Some(_) => Word::Hung { error },
+                            None => Word::Failed { error },
+                        };
+                        self.settle(node, *session, *hand, &word, step);
+                    }
+                    let is_explained = self.is_explained_by_hang(run, started, exit);
+                    let free = self.end_run(path, run, started, exit, asked, step) || is_explained;
                     Ok((!free && !asked).then(|| path.clone()))
                 }
                 Some(Observation::Left) => {

@@ -61,8 +61,13 @@ impl RunRules {
         let ending = &end.ending;
         let ran = end.ran();
         let ready_for = self.health.ready_at.map(|at| end.at.saturating_duration_since(at));
+        let has_verdict = remains.hang.is_some() || self.fatal_verdict(ending).is_some();
+        let (how, hangs) = match remains.hang {
+            Some(hang) => (ExitHow::Hung(hang.limit), hang.errors),
+            None => (self.how(ending), Vec::new()),
+        };
         let exit = Exit {
-            how: self.how(ending),
+            how,
             ran,
             healthy: ready_for.map(|time| time.min(ran)),
             out_of_memory: if self.is_oom_victim || ending.out_of_memory {
@@ -75,14 +80,11 @@ impl RunRules {
             probe_failure: self.health.unready.and(self.health.failure.clone()),
             refused_line: remains.refused,
             unstarted: remains.unstarted,
+            hangs,
             stderr: Some(stderr),
         };
-        // Any started message may have caused the exit. If the node killed the worker, it knows which are to blame.
-        let started = if self.fatal_verdict(ending).is_some() {
-            remains.blamed
-        } else {
-            remains.started
-        };
+        // Any started message may have caused the exit. If the node ended the worker, it knows which are to blame.
+        let started = if has_verdict { remains.blamed } else { remains.started };
         Some(ChildEvent::Exited {
             path: self.path.clone(),
             incarnation: self.incarnation,

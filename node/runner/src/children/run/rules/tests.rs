@@ -406,6 +406,26 @@ fn a_verdict_counts_only_if_the_kill_ended_the_worker() {
 }
 
 #[test]
+fn a_worker_that_exits_by_itself_after_a_hang_is_reported_as_hung() {
+    let errors = vec![(2, "line 7".to_owned())];
+    let remains = Remains {
+        started: vec![1],
+        blamed: vec![2],
+        hang: Some(crate::messages::Hang {
+            limit: SECOND,
+            errors: errors.clone(),
+        }),
+        ..Remains::default()
+    };
+    let run = Run::worker().after([STARTED, exited(0), Report(RunReport::Closed(remains))]);
+    let (exit, accused) = run.exit();
+    assert_eq!(
+        (exit.how, exit.hangs, accused),
+        (ExitHow::Hung(SECOND), errors, vec![2])
+    );
+}
+
+#[test]
 fn a_kill_for_memory_counts_only_for_the_living_main_process() {
     for (before_end, after_end, expected) in [(PID, 9, OutOfMemory::Yes), (9, PID, OutOfMemory::No)] {
         let mut run = Run::plain().after([STARTED]);

@@ -1,0 +1,44 @@
+//! Charges the hangs that a worker has reported before its node ended it.
+//!
+//! The node keeps those results back until the exit, because a thread of the handler may still run. The culprits are
+//! known, so they need no search, and are retried beside other messages.
+
+use pando_protocol::cause::{CauseChain, ExitHow};
+use pando_protocol::ids::Path;
+use pando_protocol::mail::{Settlement, Word};
+
+use super::context::Mail;
+use crate::state::cluster::Run;
+use crate::state::run_end::RunEnd;
+use crate::versions::CHARGE_REPORTED_HANGS;
+
+impl Mail<'_> {
+    /// Settles the reported hangs of an ended run. Returns whether the run has ended because of a hang, which costs no
+    /// restart budget. That also holds if the late handler has finished after all.
+    pub(super) fn charge_hangs(&mut self, at: &Path, run: &Run, over: &RunEnd, cause: &CauseChain) -> bool {
+        let RunEnd::Exited { exit, .. } = over else {
+            return false;
+        };
+        if !self.cluster.follows(CHARGE_REPORTED_HANGS) || !matches!(exit.how, ExitHow::Hung(_)) {
+            return false;
+        }
+        // Without `max_crashes`, a hang waits for the retry delay like any failure.
+        let counts_crashes = self.mailbox(at).spec.max_crashes.is_some();
+        for (hand, error) in &exit.hangs {
+            let error = match cause.outermost() {
+                Some(cause) if error.is_empty() => cause.message.clone(),
+                _ => error.clone(),
+            };
+            let word = if counts_crashes {
+                Word::Hung { error }
+            } else {
+                Word::Failed { error }
+            };
+            let result = Settlement { hand: *hand, word };
+            if let Some(held) = self.take_delivery(&run.node, run.session, &result) {
+                self.settle(&run.node, &held, result);
+            }
+        }
+        true
+    }
+}
