@@ -119,6 +119,32 @@ async fn a_child_announces_problems_and_their_ends_also_after_a_failover_and_wit
 }
 
 #[tokio::test]
+async fn the_problem_of_a_worker_does_not_end_when_a_second_worker_fails() {
+    let cluster = one_voter().await;
+    let folder = cluster.folder();
+    cluster.bring_up(&announcer_with(&cluster, "'--repeat', '1d'")).await;
+    let pool = format!(
+        "name = 'shop'\nwhen_spent = 'hold'\nintensity = {{ max_restarts = 0, within = '1h' }}\n\
+         [[children]]\nid = 'web'\ncount = 3\ncwd = {folder:?}\n\
+         command = ['sh', '-c', 'until test -e fail$PANDO_INDEX; do sleep 0.1; done; exit 1']"
+    );
+    cluster.bring_up(&pool).await;
+    fs::write(folder.join("fail0"), "").unwrap();
+    let calls = is_called(&cluster, "member:/shop/web/0", &["open"]).await;
+    assert_eq!(calls[0]["subject"], "/shop/web/0");
+    fs::write(folder.join("fail1"), "").unwrap();
+    is_called(&cluster, "workers:/shop/web", &["open"]).await;
+    // A wrong end would come before the call about this later problem.
+    cluster.apply(HOMELESS).await;
+    is_called(&cluster, "member:/db/main", &["open"]).await;
+    is_called(&cluster, "member:/shop/web/0", &["open"]).await;
+    cluster.done(&["delete", "shop"]);
+    for id in ["member:/shop/web/0", "workers:/shop/web"] {
+        is_called(&cluster, id, &["open", "ended"]).await;
+    }
+}
+
+#[tokio::test]
 async fn the_pings_stop_while_a_call_fails_and_while_there_is_no_leader() {
     let mut cluster = Cluster::start().await;
     let flags = "'--ping', 'echo >> pings', '--ping-every', '1s'";

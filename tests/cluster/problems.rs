@@ -95,6 +95,35 @@ fn a_lost_node_hides_only_the_problems_of_its_own_children() {
     assert_eq!([watched.after(5), watched.after(60)], ["node_lost n2", ""]);
 }
 
+/// The id of each listed problem, with the subjects that it affects.
+fn affected(watched: &mut Watched) -> Vec<String> {
+    watched.after(1);
+    let describe = |problem: &Problem| format!("{} {}", problem.id, problem.affects.join(" "));
+    watched.list().iter().map(describe).collect()
+}
+
+#[test]
+fn a_problem_that_takes_the_place_of_another_affects_its_subject() {
+    let mut watched = Watched::with("when_spent = 'hold'", &[("web", "count = 3")]);
+    watched.world.crash_times("/t/web/0", 6);
+    assert_eq!(affected(&mut watched), ["member:/t/web/0 /t/web"]);
+    watched.world.crash_times("/t/web/1", 6);
+    assert_eq!(affected(&mut watched), ["workers:/t/web /t/web"]);
+
+    let mut watched = Watched::new(&[("a", "place.require = ['ssd=yes']")]);
+    watched.world.crash_times("/t/a", 2);
+    assert_eq!(affected(&mut watched), ["member:/t/a "]);
+    watched.world.lose("n2");
+    assert_eq!(affected(&mut watched), ["node:n2 n2 /t/a"]);
+
+    let children = [("db", ""), ("web", "after = 'db'")];
+    let mut watched = Watched::with("when_spent = 'hold'\nrecover.base = '1m'", &children);
+    watched.world.crash_times("/t/web", 2);
+    assert_eq!(affected(&mut watched), ["member:/t/web "]);
+    watched.world.crash_times("/t/db", 6);
+    assert_eq!(affected(&mut watched), ["member:/t/db /t/db /t/web"]);
+}
+
 #[test]
 fn the_workers_of_a_pool_share_a_problem() {
     let pool = "count = 2\nplace.require = ['gpu=yes']";

@@ -556,6 +556,10 @@ fn of_disks_and_problems(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     };
     let problems = Found::Problems([Severity::Critical, Severity::Warning].map(problem).into());
     golden.values("Problems", &[(Query::Problems(Some(path())), problems)]);
+    golden.bytes(
+        "ProblemFields",
+        &[line(1050, |of: Problem| of.affects, vec!["/t".into(), "n1".into()])],
+    );
     let scopes = [
         HealthScope::Tree(Some(path())),
         HealthScope::Roots,

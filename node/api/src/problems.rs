@@ -6,6 +6,7 @@
 //!
 //! Each voter makes the list regularly, so that a new leader knows when a problem began.
 
+mod affected;
 pub mod backlog;
 mod children;
 mod crashes;
@@ -64,6 +65,7 @@ fn find(
     listed.extend(schedules::ahead_of_the_clock(facts));
     listed.extend(nodes::of_nodes(facts, &of_trees.stranded));
     listed.extend(of_trees.listed);
+    affected::name_all(facts.cluster, &mut listed, &of_trees.stranded, &of_trees.covered);
     let of_services = nodes::of_services(facts, &of_trees.stranded);
     let mut health = of_trees.health;
     for (service, problem) in &of_services {

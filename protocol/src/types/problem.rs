@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::added;
 use crate::types::ids::Path;
 use crate::types::safe_text::one_line;
 
@@ -35,6 +36,11 @@ pub struct Problem {
     pub action: String,
     /// The last lines that a failed child has written to standard error.
     pub stderr: String,
+    /// The nodes and members that are down or failing as a part of this problem. A path stands for all below it. Their
+    /// own problems may be missing from the list, although they have not ended.
+    #[serde(default, with = "added::ProblemAffects")]
+    #[cfg_attr(feature = "json", schema(value_type = Vec<String>))]
+    pub affects: Vec<String>,
 }
 
 /// How urgent a problem is. The worse one sorts first.
@@ -71,6 +77,7 @@ impl Problem {
             title,
             action: String::new(),
             stderr: String::new(),
+            affects: Vec::new(),
         }
     }
 

@@ -57,6 +57,7 @@ impl Memory {
     pub fn remember(&self, problem: &Problem) {
         let mut short = problem.clone().because(&problem.title).advising("");
         short.stderr.clear();
+        short.affects.clear();
         self.queue(&problem.id, Request::Remember(Box::new(short)));
     }
 

@@ -1,6 +1,6 @@
 //! Decides when a problem is announced, and when its end is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pando_protocol::problem::{NO_LEADER, Problem, TOO_MANY};
@@ -77,6 +77,7 @@ impl Announcer {
         problems.retain(|problem| has_leader || problem.kind == NO_LEADER);
         // An earlier process may have announced the problems of the first list, so their ends must not get lost.
         let is_first = has_leader && !std::mem::replace(&mut self.has_seen_list, true);
+        let affected = BTreeSet::from_iter(problems.iter().flat_map(|problem| problem.affects.clone()));
         let mut missing = std::mem::take(&mut self.watched);
         let mut calls = Vec::new();
         for problem in problems {
@@ -97,7 +98,13 @@ impl Announcer {
             let is_left_out = cut_from
                 .zip(watched.announced.as_ref())
                 .is_some_and(|(cut_from, problem)| problem.severity >= cut_from && problem.path().is_some());
-            if has_leader && !is_left_out {
+            let is_included = watched
+                .announced
+                .as_ref()
+                .is_some_and(|problem| is_affected(&problem.subject, &affected));
+            if is_included {
+                watched.missing_since = None;
+            } else if has_leader && !is_left_out {
                 let missing_for = now - *watched.missing_since.get_or_insert(now);
                 // After a restart, the cluster needs some time to find an inherited problem again.
                 let ended_after = if watched.announced_at.is_some() {
@@ -114,6 +121,13 @@ impl Announcer {
         }
         calls
     }
+}
+
+/// Whether a listed problem affects this subject, or a supervisor above it. An earlier problem of the subject may then
+/// only have become a part of that one.
+fn is_affected(subject: &str, affected: &BTreeSet<String>) -> bool {
+    let mut upwards = std::iter::successors(Some(subject), |path| Some(path.rsplit_once('/')?.0));
+    upwards.any(|path| affected.contains(path))
 }
 
 impl Watched {
@@ -156,6 +170,12 @@ mod tests {
         match kind {
             NO_LEADER | TOO_MANY => Problem::new(kind, "cluster", Severity::Critical, String::new()),
             "failed" => Problem::new(kind, "/t/a", Severity::Critical, String::new()).in_family("member"),
+            "tree_failed" | "other_failed" => {
+                let subject = if kind == "tree_failed" { "/t" } else { "/t/aa" };
+                let mut problem = Problem::new(kind, subject, Severity::Critical, String::new());
+                problem.affects = vec![subject.into()];
+                problem
+            }
             _ => Problem::new(kind, "/t/a", Severity::Warning, String::new()).in_family("member"),
         }
     }
@@ -208,6 +228,24 @@ mod tests {
             (140, "restarted", ""),
             (150, "", ""),
             (165, "", "Ended failed"),
+        ]);
+    }
+
+    #[test]
+    fn a_problem_does_not_end_while_a_larger_one_includes_it() {
+        play(&[
+            (60, "failed", "Open failed"),
+            (70, "", ""),
+            (80, "tree_failed", ""),
+            (140, "tree_failed", "Open tree_failed"),
+            (900, "tree_failed", ""),
+            (910, "", ""),
+            (925, "", "Ended failed, Ended tree_failed"),
+        ]);
+        play(&[
+            (60, "failed", "Open failed"),
+            (70, "other_failed", ""),
+            (85, "other_failed", "Ended failed"),
         ]);
     }
 

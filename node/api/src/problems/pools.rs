@@ -20,9 +20,20 @@ const SHARED_KINDS: [ProblemKind; 6] = [
 
 /// The pool whose problem includes this problem of a member, if there is one.
 pub(super) fn pool_for(cluster: &Cluster, member: &Path, problem: &Problem) -> Option<Path> {
+    let pool = pool_of(cluster, member)?;
+    SHARED_KINDS.iter().any(|kind| kind.is_kind_of(problem)).then_some(pool)
+}
+
+/// The pool of a member, if that is a worker.
+pub(super) fn pool_of(cluster: &Cluster, member: &Path) -> Option<Path> {
     let pool = member.parent()?;
     let is_worker = cluster.supervisor(&pool)?.is_pool || cluster.is_on_every_node(member);
-    (is_worker && SHARED_KINDS.iter().any(|kind| kind.is_kind_of(problem))).then_some(pool)
+    is_worker.then_some(pool)
+}
+
+/// The id of the problem that several workers of this pool share.
+pub(super) fn id_of(pool: &Path) -> String {
+    format!("workers:{pool}")
 }
 
 /// The workers of one pool or mailbox that have a problem.
@@ -88,7 +99,7 @@ impl SharedPools {
                 self.0.insert(pool.clone());
             }
             if self.0.contains(&pool) {
-                problem.id = format!("workers:{pool}");
+                problem.id = id_of(&pool);
             }
             merged.push(problem);
         }

@@ -1,0 +1,80 @@
+//! Names the subjects that each problem affects.
+//!
+//! If an outage grows, a larger problem includes the smaller ones, which then leave the list. `pando alert` reads
+//! [`Problem::affects`] to tell that from their end.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pando_protocol::ids::{NodeName, Path};
+use pando_protocol::problem::Problem;
+use pando_supervision::Cluster;
+
+use super::ProblemKind;
+use super::pools::{id_of, pool_for, pool_of};
+
+/// A problem that affects more members than this names their trees instead, so that the list stays short.
+const MOST_NAMED: usize = 20;
+/// The kinds whose subject is down, with all members below it.
+const DOWN: [ProblemKind; 5] = [
+    ProblemKind::Failed,
+    ProblemKind::Quarantined,
+    ProblemKind::Unreachable,
+    ProblemKind::StoppedByRule,
+    ProblemKind::Waiting,
+];
+
+/// Fills in the subjects. `stranded` has the children whose problems each lost node hides, and `covered` has the
+/// problems that those of other members include.
+pub(super) fn name_all(
+    cluster: &Cluster,
+    listed: &mut [Problem],
+    stranded: &BTreeMap<NodeName, Vec<Path>>,
+    covered: &[(Path, Problem)],
+) {
+    let mut members = Vec::from_iter(listed.iter().map(|problem| own_members(cluster, problem, stranded)));
+    let mut holders = BTreeMap::new();
+    for (index, paths) in members.iter().enumerate() {
+        holders.extend(paths.iter().map(|path| (path.clone(), index)));
+    }
+    for (by, problem) in covered {
+        let mut upwards = std::iter::successors(Some(by.clone()), Path::parent);
+        if let Some(index) = upwards.find_map(|path| holders.get(&path))
+            && let Some(path) = problem.path()
+            && !path.is_within(by)
+        {
+            members[*index].insert(with_its_pool(cluster, path));
+        }
+    }
+    for (problem, mut paths) in listed.iter_mut().zip(members) {
+        if paths.len() > MOST_NAMED {
+            paths = paths.iter().map(|path| Path::root(&path.tree())).collect();
+        }
+        if ProblemKind::NodeDown.is_kind_of(problem) {
+            problem.affects.push(problem.subject.clone());
+        }
+        problem.affects.extend(paths.iter().map(Path::to_string));
+    }
+}
+
+/// The members that a problem affects, apart from those that only depend on them.
+fn own_members(cluster: &Cluster, problem: &Problem, stranded: &BTreeMap<NodeName, Vec<Path>>) -> BTreeSet<Path> {
+    if ProblemKind::NodeDown.is_kind_of(problem) {
+        let node = problem.subject.parse::<NodeName>().ok();
+        let children = node.and_then(|node| stranded.get(&node)).into_iter().flatten();
+        return children.map(|child| with_its_pool(cluster, child.clone())).collect();
+    }
+    let Some(path) = problem.path() else {
+        return BTreeSet::new();
+    };
+    if let Some(pool) = pool_for(cluster, &path, problem) {
+        return [pool].into();
+    }
+    let is_of_workers = problem.id == id_of(&path);
+    let is_down = DOWN.iter().any(|kind| kind.is_kind_of(problem));
+    BTreeSet::from_iter((is_of_workers || is_down).then_some(path))
+}
+
+/// The workers of a pool may share one problem, so a worker stands for its pool.
+fn with_its_pool(cluster: &Cluster, member: Path) -> Path {
+    pool_of(cluster, &member).unwrap_or(member)
+}
