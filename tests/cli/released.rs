@@ -2,8 +2,8 @@
 
 mod answers;
 mod archive;
+mod dev_cluster;
 mod fourth;
-mod grove;
 mod rows;
 mod second;
 mod stored;

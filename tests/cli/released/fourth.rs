@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::answers::Answers;
 use super::archive::{shown, unpacked};
-use super::grove::{Grove, has_own_network};
+use super::dev_cluster::{DevCluster, has_own_network};
 use super::rows::{assert_holds, without};
 use super::stored;
 use super::third::{self, SETS, VOTERS, shown_id};
@@ -38,19 +38,19 @@ async fn the_folder_of_the_fourth_release_gives_a_working_cluster() {
     }
     let folder = unpacked("33ffd81e");
     watch::remove_old_alerts(&folder);
-    let grove = Grove::open(&folder);
-    assert_eq!(grove.client.ask(Query::ClusterId).await, shown_id(&folder));
+    let cluster = DevCluster::open(&folder);
+    assert_eq!(cluster.client.ask(Query::ClusterId).await, shown_id(&folder));
     for set in SETS {
         assert!(
-            grove
+            cluster
                 .pando(&format!("logs /cron-{set}/report"))
                 .stdout
                 .contains("2024-02-28T21:00:00Z")
         );
     }
-    assert_works(&grove).await;
-    agents::assert_lost_ones_are_avoided(&grove).await;
-    grove.stop();
+    assert_works(&cluster).await;
+    agents::assert_lost_ones_are_avoided(&cluster).await;
+    cluster.stop();
 }
 
 #[tokio::test]
@@ -59,25 +59,25 @@ async fn the_backup_of_the_fourth_release_gives_a_working_cluster() {
         return;
     }
     let folder = unpacked("33ffd81e");
-    let grove = Grove::restore(&folder);
-    homes::restore_folders(&grove).await;
-    assert_works(&grove).await;
+    let cluster = DevCluster::restore(&folder);
+    homes::restore_folders(&cluster).await;
+    assert_works(&cluster).await;
     // A backup holds neither the id of its cluster nor its nodes.
-    assert_ne!(grove.client.ask(Query::ClusterId).await, shown_id(&folder));
-    assert_eq!(agents::node_names(&grove).await, VOTERS);
-    grove.stop();
+    assert_ne!(cluster.client.ask(Query::ClusterId).await, shown_id(&folder));
+    assert_eq!(agents::node_names(&cluster).await, VOTERS);
+    cluster.stop();
 }
 
 /// Compares the cluster with `said/`, and then lets each kind of stored work go on.
-async fn assert_works(grove: &Grove<'_>) {
-    watch::assert_old_problems(grove).await;
-    retries::assert_kept(grove.folder, &grove.client).await;
-    third::working::assert_works(grove).await;
+async fn assert_works(cluster: &DevCluster<'_>) {
+    watch::assert_old_problems(cluster).await;
+    retries::assert_kept(cluster.folder, &cluster.client).await;
+    third::working::assert_works(cluster).await;
     for set in SETS {
-        retries::assert_go_on(grove, set).await;
-        watch::assert_goes_on(grove, set).await;
-        homes::assert_go_on(grove, set).await;
-        cron::assert_goes_on(grove, set).await;
+        retries::assert_go_on(cluster, set).await;
+        watch::assert_goes_on(cluster, set).await;
+        homes::assert_go_on(cluster, set).await;
+        cron::assert_goes_on(cluster, set).await;
     }
-    agents::assert_retired_ones_are_refused(grove).await;
+    agents::assert_retired_ones_are_refused(cluster).await;
 }

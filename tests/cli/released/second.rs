@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use super::answers::Answers;
 use super::archive::unpacked;
-use super::grove::{Grove, has_own_network};
+use super::dev_cluster::{DevCluster, has_own_network};
 use super::rows::text_of;
 use super::stored;
 
@@ -26,25 +26,25 @@ async fn the_folder_and_the_backup_of_the_second_release_give_working_clusters()
         return;
     }
     let folder = unpacked("32b8368");
-    let grove = Grove::open(&folder);
+    let cluster = DevCluster::open(&folder);
     assert!(
-        grove
+        cluster
             .pando("logs /site-early/shipped")
             .stdout
             .contains("first of early")
     );
-    assert_works(&grove).await;
-    grove.stop();
+    assert_works(&cluster).await;
+    cluster.stop();
 
-    let grove = Grove::restore(&folder);
-    assert_works(&grove).await;
-    grove.stop();
+    let cluster = DevCluster::restore(&folder);
+    assert_works(&cluster).await;
+    cluster.stop();
 }
 
-async fn assert_works(grove: &Grove<'_>) {
-    grove.assert_runs_as_before().await;
-    assert_content(grove.folder, &grove.client).await;
-    let pando = |line: &str| grove.pando(line).stdout;
+async fn assert_works(cluster: &DevCluster<'_>) {
+    cluster.assert_runs_as_before().await;
+    assert_content(cluster.folder, &cluster.client).await;
+    let pando = |line: &str| cluster.pando(line).stdout;
     for set in ["early", "late"] {
         assert!(pando(&format!("explain /rolling-{set}/web")).contains("halted"));
         assert!(pando(&format!("ask /site-{set}/greeter hello")).contains("hello"));

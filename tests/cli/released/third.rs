@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::answers::Answers;
 use super::archive::{shown, unpacked};
-use super::grove::{Grove, has_own_network};
+use super::dev_cluster::{DevCluster, has_own_network};
 use super::rows::{assert_holds, without};
 use super::stored;
 
@@ -34,21 +34,21 @@ async fn the_folder_of_the_third_release_gives_a_working_cluster() {
         return;
     }
     let folder = unpacked("941eb369");
-    let grove = Grove::open(&folder);
+    let cluster = DevCluster::open(&folder);
     assert_eq!(
-        grove.pando("cluster status --output json").json()["id"],
+        cluster.pando("cluster status --output json").json()["id"],
         shown_id(&folder)
     );
     for set in SETS {
         assert!(
-            grove
+            cluster
                 .pando(&format!("logs /jobs-{set}/migrate"))
                 .stdout
                 .contains("migrated")
         );
     }
-    working::assert_works(&grove).await;
-    grove.stop();
+    working::assert_works(&cluster).await;
+    cluster.stop();
     for node in VOTERS {
         let id = fs::read_to_string(folder.path().join(format!("data/{node}/data/cluster.id"))).unwrap();
         assert_eq!(id.trim(), shown_id(&folder));
@@ -61,12 +61,12 @@ async fn the_backup_of_the_third_release_gives_a_working_cluster() {
         return;
     }
     let folder = unpacked("941eb369");
-    let grove = Grove::restore(&folder);
-    working::assert_works(&grove).await;
+    let cluster = DevCluster::restore(&folder);
+    working::assert_works(&cluster).await;
     // A backup does not hold the id of its cluster.
-    let id = grove.client.ask(Query::ClusterId).await;
+    let id = cluster.client.ask(Query::ClusterId).await;
     assert!(id.is_string() && id != shown_id(&folder), "{id}");
-    grove.stop();
+    cluster.stop();
 }
 
 /// Checks a stopped voter of this release or a later one. Returns its state after the last shown event.

@@ -9,25 +9,25 @@ use pando_tests::wait::{wait_until, wait_until_blocking};
 use serde_json::Value;
 
 use super::super::answers::Answers;
-use super::super::grove::Grove;
+use super::super::dev_cluster::DevCluster;
 use super::super::rows::text_of;
 use super::SETS;
 
-pub async fn assert_retired_ones_are_refused(grove: &Grove<'_>) {
-    for agent in SETS.map(|set| start(grove, &format!("retired-{set}"))) {
+pub async fn assert_retired_ones_are_refused(cluster: &DevCluster<'_>) {
+    for agent in SETS.map(|set| start(cluster, &format!("retired-{set}"))) {
         wait_until_blocking(
             "the refusal",
             SOON,
             || agent.log_tail(100),
             |log| log.contains("revoked"),
         );
-        assert!(!node_names(grove).await.contains(&agent.name().to_string()));
+        assert!(!node_names(cluster).await.contains(&agent.name().to_string()));
     }
 }
 
-pub async fn assert_lost_ones_are_avoided(grove: &Grove<'_>) {
-    for mut agent in SETS.map(|set| start(grove, &format!("lost-{set}"))) {
-        let avoided = async || grove.client.ask(Query::AvoidedNodes).await;
+pub async fn assert_lost_ones_are_avoided(cluster: &DevCluster<'_>) {
+    for mut agent in SETS.map(|set| start(cluster, &format!("lost-{set}"))) {
+        let avoided = async || cluster.client.ask(Query::AvoidedNodes).await;
         let has_agent = |rows: &Value| {
             rows.as_array()
                 .unwrap()
@@ -40,8 +40,8 @@ pub async fn assert_lost_ones_are_avoided(grove: &Grove<'_>) {
     }
 }
 
-pub async fn node_names(grove: &Grove<'_>) -> Vec<String> {
-    let nodes = grove.client.ask(Query::Nodes).await;
+pub async fn node_names(cluster: &DevCluster<'_>) -> Vec<String> {
+    let nodes = cluster.client.ask(Query::Nodes).await;
     nodes
         .as_array()
         .unwrap()
@@ -50,11 +50,11 @@ pub async fn node_names(grove: &Grove<'_>) -> Vec<String> {
         .collect()
 }
 
-fn start(grove: &Grove<'_>, name: &str) -> NodeProcess {
-    let home = grove.folder.path().join(name);
+fn start(cluster: &DevCluster<'_>, name: &str) -> NodeProcess {
+    let home = cluster.folder.path().join(name);
     fs::create_dir(&home).unwrap();
     symlink(
-        grove.folder.path().join("said/identities").join(name),
+        cluster.folder.path().join("said/identities").join(name),
         home.join("identity"),
     )
     .unwrap();
@@ -62,7 +62,7 @@ fn start(grove: &Grove<'_>, name: &str) -> NodeProcess {
         name.parse().unwrap(),
         home,
         free_address("127.0.0.1"),
-        &grove.voters(),
+        &cluster.voters(),
         Timers::PATIENT.flags(),
     );
     agent.start();

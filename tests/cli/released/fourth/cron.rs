@@ -5,25 +5,25 @@ use pando_tests::cluster::{SOON, path};
 use pando_tests::wait::{wait_until, wait_until_blocking};
 
 use super::super::answers::Answers;
-use super::super::grove::Grove;
+use super::super::dev_cluster::DevCluster;
 use super::VOTERS;
 
-pub async fn assert_goes_on(grove: &Grove<'_>, set: &str) {
-    grove.pando(&format!("job resume /cron-{set}/resting"));
+pub async fn assert_goes_on(cluster: &DevCluster<'_>, set: &str) {
+    cluster.pando(&format!("job resume /cron-{set}/resting"));
     for job in ["sweep", "resting"] {
-        assert_runs_on_every_node(grove, &format!("/cron-{set}/{job}")).await;
+        assert_runs_on_every_node(cluster, &format!("/cron-{set}/{job}")).await;
     }
-    grove.pando(&format!("job run /cron-{set}/report --for 2020-02-29T06:00+09:00"));
-    let log = || grove.pando(&format!("logs /cron-{set}/report")).stdout;
+    cluster.pando(&format!("job run /cron-{set}/report --for 2020-02-29T06:00+09:00"));
+    let log = || cluster.pando(&format!("logs /cron-{set}/report")).stdout;
     wait_until_blocking("the time of the run", SOON, log, |log| {
         log.contains("2020-02-28T21:00:00Z")
     });
 }
 
-async fn assert_runs_on_every_node(grove: &Grove<'_>, pool: &str) {
-    let jobs = async || grove.client.ask(Query::Jobs(Some(path(pool)))).await;
+async fn assert_runs_on_every_node(cluster: &DevCluster<'_>, pool: &str) {
+    let jobs = async || cluster.client.ask(Query::Jobs(Some(path(pool)))).await;
     let before = jobs().await;
-    grove.pando(&format!("job run {pool}"));
+    cluster.pando(&format!("job run {pool}"));
     for (at, node) in VOTERS.into_iter().enumerate() {
         let job = format!("{pool}/{node}");
         let successes = before[at]["succeeded"].as_u64();

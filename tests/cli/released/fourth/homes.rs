@@ -8,7 +8,7 @@ use pando_tests::wait::{wait_until, wait_until_blocking};
 use serde_json::Value;
 
 use super::super::archive::shown_row;
-use super::super::grove::Grove;
+use super::super::dev_cluster::DevCluster;
 use super::super::rows::text_of;
 use super::super::third::working::row;
 use super::SETS;
@@ -19,13 +19,13 @@ const PUT_ASIDE: &str = "marker-put-aside";
 const STAYING: [&str; 4] = ["db/0", "db/1", "moved", "unmarked"];
 
 /// Checks that the children of a restored backup wait for their folders, and moves those out of the archive.
-pub async fn restore_folders(grove: &Grove<'_>) {
+pub async fn restore_folders(cluster: &DevCluster<'_>) {
     for set in SETS {
         for name in STAYING {
             let child = format!("/homes-{set}/{name}");
-            assert_waits_for_marker(grove, &child).await;
-            let old = home(grove, &grove.folder.path().join("data"), &child);
-            let new = home(grove, &grove.data, &child);
+            assert_waits_for_marker(cluster, &child).await;
+            let old = home(cluster, &cluster.folder.path().join("data"), &child);
+            let new = home(cluster, &cluster.data, &child);
             assert!(!new.join("rows").exists(), "{child} has run without its data");
             fs::create_dir_all(&new).unwrap();
             // The marker comes last, because it lets the child start.
@@ -37,15 +37,15 @@ pub async fn restore_folders(grove: &Grove<'_>) {
     }
 }
 
-pub async fn assert_go_on(grove: &Grove<'_>, set: &str) {
+pub async fn assert_go_on(cluster: &DevCluster<'_>, set: &str) {
     let unmarked = format!("/homes-{set}/unmarked");
-    assert_waits_for_marker(grove, &unmarked).await;
-    let folder = home(grove, &grove.data, &unmarked);
+    assert_waits_for_marker(cluster, &unmarked).await;
+    let folder = home(cluster, &cluster.data, &unmarked);
     assert_eq!(runs_in(&folder), 1);
     fs::rename(folder.join(PUT_ASIDE), folder.join(MARKER)).unwrap();
     for name in STAYING {
         let child = format!("/homes-{set}/{name}");
-        let folder = home(grove, &grove.data, &child);
+        let folder = home(cluster, &cluster.data, &child);
         wait_until_blocking(
             &format!("a run of {child} in its folder"),
             SOON,
@@ -53,20 +53,20 @@ pub async fn assert_go_on(grove: &Grove<'_>, set: &str) {
             |runs| *runs > 1,
         );
     }
-    assert_runs_on(grove, &format!("/homes-{set}/named"), "n2").await;
+    assert_runs_on(cluster, &format!("/homes-{set}/named"), "n2").await;
 }
 
-async fn assert_waits_for_marker(grove: &Grove<'_>, child: &str) {
+async fn assert_waits_for_marker(cluster: &DevCluster<'_>, child: &str) {
     let names_marker = |row: &Value| row["waiting"].as_str().is_some_and(|reason| reason.contains(MARKER));
-    let now = wait_until(child, SOON, async || row(grove, child).await, names_marker).await;
-    assert_eq!(now["node"], shown_row(grove.folder, child)["node"], "{child}");
+    let now = wait_until(child, SOON, async || row(cluster, child).await, names_marker).await;
+    assert_eq!(now["node"], shown_row(cluster.folder, child)["node"], "{child}");
 }
 
-async fn assert_runs_on(grove: &Grove<'_>, child: &str, node: &str) {
+async fn assert_runs_on(cluster: &DevCluster<'_>, child: &str, node: &str) {
     let now = wait_until(
         child,
         SOON,
-        async || row(grove, child).await,
+        async || row(cluster, child).await,
         |row| row["state"] == "running",
     )
     .await;
@@ -74,10 +74,10 @@ async fn assert_runs_on(grove: &Grove<'_>, child: &str, node: &str) {
 }
 
 /// The working folder of a child below this folder of `pando dev`, on the node that the release showed.
-fn home(grove: &Grove<'_>, data: &Path, child: &str) -> PathBuf {
+fn home(cluster: &DevCluster<'_>, data: &Path, child: &str) -> PathBuf {
     data.join(format!(
         "{}/data/work{child}",
-        text_of(&shown_row(grove.folder, child), "node")
+        text_of(&shown_row(cluster.folder, child), "node")
     ))
 }
 

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use super::super::super::dev::run;
 use super::super::answers::Answers;
-use super::super::grove::Grove;
+use super::super::dev_cluster::DevCluster;
 use super::super::rows::{assert_holds, text_of};
 use super::super::stored;
 use super::SETS;
@@ -23,40 +23,40 @@ pub async fn assert_kept(folder: &TempDir, cluster: &impl Answers) {
     }
 }
 
-pub async fn assert_go_on(grove: &Grove<'_>, set: &str) {
+pub async fn assert_go_on(cluster: &DevCluster<'_>, set: &str) {
     let orders = format!("/retries-{set}/orders");
-    assert_done_id_belongs_to_its_key(grove, &orders).await;
-    grove.pando(&format!("mailbox resume {orders}"));
-    assert_eq!(ask(grove, &orders, "bob", 1), "901");
+    assert_done_id_belongs_to_its_key(cluster, &orders).await;
+    cluster.pando(&format!("mailbox resume {orders}"));
+    assert_eq!(ask(cluster, &orders, "bob", 1), "901");
     assert_holds(
         &orders,
-        &mailbox(&grove.client, &orders).await,
+        &mailbox(&cluster.client, &orders).await,
         &json!({ "waiting": 3, "delayed": 2 }),
     );
 
     // The state 5 gets the message behind `flaky` first, which adds 2.
-    grove.pando(&format!("mailbox retry {orders} --key alice"));
-    assert_eq!(ask(grove, &orders, "alice", 0), "7");
-    assert_third_crash_makes_a_dead_letter(grove, &orders).await;
+    cluster.pando(&format!("mailbox retry {orders} --key alice"));
+    assert_eq!(ask(cluster, &orders, "alice", 0), "7");
+    assert_third_crash_makes_a_dead_letter(cluster, &orders).await;
 }
 
-async fn assert_done_id_belongs_to_its_key(grove: &Grove<'_>, orders: &str) {
-    grove.pando(&format!("send {orders} --id paid --key alice 5"));
-    let refused = run(grove.folder.path(), &format!("send {orders} --id paid --key bob 5")).with_code(4);
+async fn assert_done_id_belongs_to_its_key(cluster: &DevCluster<'_>, orders: &str) {
+    cluster.pando(&format!("send {orders} --id paid --key alice 5"));
+    let refused = run(cluster.folder.path(), &format!("send {orders} --id paid --key bob 5")).with_code(4);
     assert!(refused.stderr.contains("key"), "{refused:#?}");
-    assert_eq!(mailbox(&grove.client, orders).await["enqueued"], 5);
+    assert_eq!(mailbox(&cluster.client, orders).await["enqueued"], 5);
 }
 
-async fn assert_third_crash_makes_a_dead_letter(grove: &Grove<'_>, orders: &str) {
-    grove.pando(&format!("mailbox retry {orders}"));
+async fn assert_third_crash_makes_a_dead_letter(cluster: &DevCluster<'_>, orders: &str) {
+    cluster.pando(&format!("mailbox retry {orders}"));
     wait_until(
         "a dead letter",
         SOON,
-        async || mailbox(&grove.client, orders).await,
+        async || mailbox(&cluster.client, orders).await,
         |row| row["dead"] == 1,
     )
     .await;
-    let letters = grove
+    let letters = cluster
         .client
         .ask(Query::DeadLetter {
             of: path(orders),
@@ -71,8 +71,8 @@ async fn assert_third_crash_makes_a_dead_letter(grove: &Grove<'_>, orders: &str)
     assert_eq!(charged, ["crashed", "crashed", "failed", "crashed"]);
 }
 
-fn ask(grove: &Grove<'_>, orders: &str, key: &str, amount: u32) -> String {
-    grove
+fn ask(cluster: &DevCluster<'_>, orders: &str, key: &str, amount: u32) -> String {
+    cluster
         .pando(&format!("ask {orders} --key {key} {amount}"))
         .stdout
         .trim()

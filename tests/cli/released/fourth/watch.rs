@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::super::answers::Answers;
 use super::super::archive::{shown, shown_row};
-use super::super::grove::Grove;
+use super::super::dev_cluster::DevCluster;
 use super::super::rows::text_of;
 use super::super::third::working::row;
 use super::SETS;
@@ -25,10 +25,10 @@ pub fn remove_old_alerts(folder: &TempDir) {
 }
 
 /// Waits for the problems that follow from the stored state. The others begin or end as time passes.
-pub async fn assert_old_problems(grove: &Grove<'_>) {
-    let expected = lasting(&shown(grove.folder, "status.json")[0]["problems"]);
+pub async fn assert_old_problems(cluster: &DevCluster<'_>) {
+    let expected = lasting(&shown(cluster.folder, "status.json")[0]["problems"]);
     let missing = async || {
-        let now = lasting(&grove.client.ask(Query::Problems(None)).await);
+        let now = lasting(&cluster.client.ask(Query::Problems(None)).await);
         expected
             .iter()
             .filter(|problem| !now.contains(problem))
@@ -37,17 +37,17 @@ pub async fn assert_old_problems(grove: &Grove<'_>) {
     wait_until("these problems", SOON, missing, Vec::is_empty).await;
 }
 
-pub async fn assert_goes_on(grove: &Grove<'_>, set: &str) {
+pub async fn assert_goes_on(cluster: &DevCluster<'_>, set: &str) {
     wait_for_text(
-        grove,
+        cluster,
         &format!("/watch-{set}/alert"),
         "cwd/calls",
         &format!("/homes-{set}/orphan"),
     )
     .await;
     let command = if set == "early" { "sleep 18551d" } else { "sleep 18552d" };
-    let first = wait_for_text(grove, &format!("/watch-{set}/ports/0"), "cmdline", command).await;
-    let second = wait_for_text(grove, &format!("/watch-{set}/ports/1"), "cmdline", command).await;
+    let first = wait_for_text(cluster, &format!("/watch-{set}/ports/0"), "cmdline", command).await;
+    let second = wait_for_text(cluster, &format!("/watch-{set}/ports/1"), "cmdline", command).await;
     assert_ne!(first["node"], second["node"]);
 }
 
@@ -74,9 +74,9 @@ fn lasting(problems: &Value) -> Vec<String> {
 }
 
 /// Waits until a file of the child's process in `/proc` contains this text. Returns the row of the child.
-async fn wait_for_text(grove: &Grove<'_>, child: &str, file: &str, text: &str) -> Value {
+async fn wait_for_text(cluster: &DevCluster<'_>, child: &str, file: &str, text: &str) -> Value {
     let look = async || {
-        let row = row(grove, child).await;
+        let row = row(cluster, child).await;
         let content = fs::read_to_string(format!("/proc/{}/{file}", row["pid"])).unwrap_or_default();
         (row, content.replace('\0', " "))
     };

@@ -14,7 +14,7 @@ use tokio::net::TcpSocket;
 use super::super::super::dev::run;
 use super::super::answers::Answers;
 use super::super::archive::shown;
-use super::super::grove::{Grove, get};
+use super::super::dev_cluster::{DevCluster, get};
 use super::super::rows::{assert_holds, text_of, without};
 use super::{SETS, VOTERS, content};
 
@@ -22,46 +22,46 @@ use super::{SETS, VOTERS, content};
 const STRANGER: &str = "192.0.2.1";
 
 /// Compares the cluster with `said/`, and then lets each kind of stored work go on.
-pub async fn assert_works(grove: &Grove<'_>) {
-    grove.assert_runs_as_before().await;
+pub async fn assert_works(cluster: &DevCluster<'_>) {
+    cluster.assert_runs_as_before().await;
     let changed = async || {
-        let mut changed = content::changed_verdicts(grove.folder, &grove.client.ask(Query::Tree(None)).await);
+        let mut changed = content::changed_verdicts(cluster.folder, &cluster.client.ask(Query::Tree(None)).await);
         // The verdicts of `/retries-*` fade with time, and the reason of `unmarked` names the data folder.
         changed.retain(|verdict| !verdict.starts_with("/retries-") && !verdict.contains("/unmarked "));
         changed
     };
     wait_until("these verdicts", SOON, changed, Vec::is_empty).await;
-    content::assert_kept(grove.folder, &grove.client).await;
-    assert_lists_of_the_command_line(grove);
-    assert_tokens_have_their_rights(grove);
-    assert_only_allowed_clients_are_served(grove).await;
+    content::assert_kept(cluster.folder, &cluster.client).await;
+    assert_lists_of_the_command_line(cluster);
+    assert_tokens_have_their_rights(cluster);
+    assert_only_allowed_clients_are_served(cluster).await;
     for set in SETS {
-        assert_only_the_valid_certificate_works(grove, set);
-        assert_children_are_set_up(grove, set).await;
-        assert_actors_go_on(grove, set).await;
-        assert_jobs_go_on(grove, set).await;
+        assert_only_the_valid_certificate_works(cluster, set);
+        assert_children_are_set_up(cluster, set).await;
+        assert_actors_go_on(cluster, set).await;
+        assert_jobs_go_on(cluster, set).await;
     }
-    assert_earlier_specs_come_back(grove).await;
+    assert_earlier_specs_come_back(cluster).await;
 }
 
-fn assert_lists_of_the_command_line(grove: &Grove<'_>) {
+fn assert_lists_of_the_command_line(cluster: &DevCluster<'_>) {
     assert_holds(
         "job ls",
-        &grove.pando("job ls --output json").json(),
-        &content::shown_jobs(grove.folder),
+        &cluster.pando("job ls --output json").json(),
+        &content::shown_jobs(cluster.folder),
     );
     for (line, file) in [
         ("schedule ls", "schedule.json"),
         ("token ls", "tokens.json"),
         ("certs revoked", "revoked.json"),
     ] {
-        let then = without(&shown(grove.folder, file)[0], &content::TIMES_OF_JOBS);
-        assert_holds(line, &grove.pando(&format!("{line} --output json")).json(), &then);
+        let then = without(&shown(cluster.folder, file)[0], &content::TIMES_OF_JOBS);
+        assert_holds(line, &cluster.pando(&format!("{line} --output json")).json(), &then);
     }
 }
 
-fn assert_tokens_have_their_rights(grove: &Grove<'_>) {
-    for token in shown(grove.folder, "token-secrets.jsonl") {
+fn assert_tokens_have_their_rights(cluster: &DevCluster<'_>) {
+    for token in shown(cluster.folder, "token-secrets.jsonl") {
         let name = text_of(&token, "name");
         let (kind, own_set) = name.split_once('-').unwrap();
         let header = format!("Authorization: Bearer {}\r\n", text_of(&token, "token"));
@@ -72,7 +72,7 @@ fn assert_tokens_have_their_rights(grove: &Grove<'_>) {
                 "team" if set != own_set => "403",
                 _ => "200",
             };
-            let stream = TcpStream::connect(&grove.http).unwrap();
+            let stream = TcpStream::connect(&cluster.http).unwrap();
             let answer = get(stream, &format!("/v1/tree/deploy-{set}"), &header).unwrap();
             assert_eq!(
                 answer.split(' ').nth(1),
@@ -83,7 +83,7 @@ fn assert_tokens_have_their_rights(grove: &Grove<'_>) {
     }
 }
 
-async fn assert_only_allowed_clients_are_served(grove: &Grove<'_>) {
+async fn assert_only_allowed_clients_are_served(cluster: &DevCluster<'_>) {
     assert!(
         Command::new("ip")
             .args(["address", "add", STRANGER, "dev", "lo"])
@@ -91,7 +91,7 @@ async fn assert_only_allowed_clients_are_served(grove: &Grove<'_>) {
             .unwrap()
             .success()
     );
-    for service in shown(grove.folder, "where.jsonl") {
+    for service in shown(cluster.folder, "where.jsonl") {
         let answer = get_as_stranger(text_of(&service["where"][0], "service")).await;
         let is_served = answer.as_ref().is_ok_and(|text| text.contains("200 OK"));
         let has_allow_list = text_of(&service, "path").starts_with("/deploy-");
@@ -107,10 +107,10 @@ async fn get_as_stranger(address: &str) -> io::Result<String> {
     get(stream, "/", "")
 }
 
-fn assert_only_the_valid_certificate_works(grove: &Grove<'_>, set: &str) {
+fn assert_only_the_valid_certificate_works(cluster: &DevCluster<'_>, set: &str) {
     let run_as = |name: &str, line: &str| {
         run(
-            grove.folder.path(),
+            cluster.folder.path(),
             &format!("--identity said/identities/{name}-{set} {line}"),
         )
     };
@@ -124,28 +124,34 @@ fn assert_only_the_valid_certificate_works(grove: &Grove<'_>, set: &str) {
 }
 
 /// Checks the variables and files that the processes have got, and the nodes of the pool on every node.
-async fn assert_children_are_set_up(grove: &Grove<'_>, set: &str) {
-    assert_web_runs(grove, set, "1.4", 2).await;
+async fn assert_children_are_set_up(cluster: &DevCluster<'_>, set: &str) {
+    assert_web_runs(cluster, set, "1.4", 2).await;
     wait_for_file(
-        grove,
+        cluster,
         &format!("/site-{set}/shipped"),
         "conf/app.ini",
         &format!("version = second of {set}"),
     )
     .await;
     for node in VOTERS {
-        let exporter = row(grove, &format!("/deploy-{set}/exporter/{node}")).await;
+        let exporter = row(cluster, &format!("/deploy-{set}/exporter/{node}")).await;
         assert_eq!(exporter["node"], node);
         assert_variables(&exporter, &["REGION=north"]);
     }
 }
 
 /// Checks the pool whose version and size came from the variables of its spec.
-async fn assert_web_runs(grove: &Grove<'_>, set: &str, version: &str, workers: usize) {
+async fn assert_web_runs(cluster: &DevCluster<'_>, set: &str, version: &str, workers: usize) {
     for number in 0..workers {
         let worker = format!("/deploy-{set}/web/{number}");
         // This file is a symbolic link in the archive.
-        let row = wait_for_file(grove, &worker, "public/index.html", &format!("site {version} of {set}")).await;
+        let row = wait_for_file(
+            cluster,
+            &worker,
+            "public/index.html",
+            &format!("site {version} of {set}"),
+        )
+        .await;
         assert_variables(
             &row,
             &[
@@ -156,7 +162,7 @@ async fn assert_web_runs(grove: &Grove<'_>, set: &str, version: &str, workers: u
         );
     }
     let rows = async || {
-        grove
+        cluster
             .client
             .ask(Query::Where(Some(path(&format!("/deploy-{set}/web")))))
             .await
@@ -167,29 +173,32 @@ async fn assert_web_runs(grove: &Grove<'_>, set: &str, version: &str, workers: u
     .await;
 }
 
-async fn assert_actors_go_on(grove: &Grove<'_>, set: &str) {
+async fn assert_actors_go_on(cluster: &DevCluster<'_>, set: &str) {
     let accounts = format!("/actors-{set}/accounts");
     assert_eq!(
-        grove.pando(&format!("ask {accounts} --key alice 1")).stdout.trim(),
+        cluster.pando(&format!("ask {accounts} --key alice 1")).stdout.trim(),
         "71"
     );
     // The state 40 gets the two held messages first, which add 2 and 3.
-    grove.pando(&format!("dead-letters purge {accounts} --id holds --yes"));
-    assert_eq!(grove.pando(&format!("ask {accounts} --key held 0")).stdout.trim(), "45");
+    cluster.pando(&format!("dead-letters purge {accounts} --id holds --yes"));
+    assert_eq!(
+        cluster.pando(&format!("ask {accounts} --key held 0")).stdout.trim(),
+        "45"
+    );
 
     let outbox = format!("/actors-{set}/outbox");
-    grove.pando(&format!("mailbox resume {outbox}"));
-    let look = async || grove.client.ask(Query::Mailboxes(Some(path(&outbox)))).await[0].clone();
+    cluster.pando(&format!("mailbox resume {outbox}"));
+    let look = async || cluster.client.ask(Query::Mailboxes(Some(path(&outbox)))).await[0].clone();
     let mailbox = wait_until("the waiting messages to be done", SOON, look, |row| row["done"] == 2).await;
     assert_holds(&outbox, &mailbox, &json!({ "waiting": 0, "scheduled": 1, "dead": 1 }));
 }
 
-async fn assert_jobs_go_on(grove: &Grove<'_>, set: &str) {
+async fn assert_jobs_go_on(cluster: &DevCluster<'_>, set: &str) {
     for (verb, job) in [("run", "nightly"), ("resume", "paused")] {
         let job = format!("/jobs-{set}/{job}");
-        let successes = async || grove.client.ask(Query::Jobs(Some(path(&job)))).await[0]["succeeded"].as_u64();
+        let successes = async || cluster.client.ask(Query::Jobs(Some(path(&job)))).await[0]["succeeded"].as_u64();
         let before = successes().await;
-        grove.pando(&format!("job {verb} {job}"));
+        cluster.pando(&format!("job {verb} {job}"));
         wait_until(&format!("another success of {job}"), SOON, successes, |now| {
             *now > before
         })
@@ -198,16 +207,16 @@ async fn assert_jobs_go_on(grove: &Grove<'_>, set: &str) {
 }
 
 /// A revert needs the earlier specs with their files and archives. It also ends the halted updates.
-async fn assert_earlier_specs_come_back(grove: &Grove<'_>) {
+async fn assert_earlier_specs_come_back(cluster: &DevCluster<'_>) {
     for set in SETS {
         for tree in ["deploy", "site", "spare", "rolling"] {
-            grove.pando(&format!("revert {tree}-{set}"));
+            cluster.pando(&format!("revert {tree}-{set}"));
         }
     }
     for set in SETS {
-        assert_web_runs(grove, set, "1.0", 1).await;
+        assert_web_runs(cluster, set, "1.0", 1).await;
         wait_for_file(
-            grove,
+            cluster,
             &format!("/site-{set}/shipped"),
             "conf/app.ini",
             &format!("version = first of {set}"),
@@ -218,7 +227,7 @@ async fn assert_earlier_specs_come_back(grove: &Grove<'_>) {
             wait_until(
                 &pool,
                 SOON,
-                async || row(grove, &pool).await,
+                async || row(cluster, &pool).await,
                 |row| row["verdict"] == "healthy",
             )
             .await;
@@ -226,14 +235,14 @@ async fn assert_earlier_specs_come_back(grove: &Grove<'_>) {
     }
 }
 
-pub async fn row(grove: &Grove<'_>, member: &str) -> Value {
-    grove.client.ask(Query::Tree(Some(path(member)))).await[0].clone()
+pub async fn row(cluster: &DevCluster<'_>, member: &str) -> Value {
+    cluster.client.ask(Query::Tree(Some(path(member)))).await[0].clone()
 }
 
 /// Waits until the process of a child has this line as a file in its working folder. Returns the row of the child.
-async fn wait_for_file(grove: &Grove<'_>, child: &str, file: &str, line: &str) -> Value {
+async fn wait_for_file(cluster: &DevCluster<'_>, child: &str, file: &str, line: &str) -> Value {
     let look = async || {
-        let row = row(grove, child).await;
+        let row = row(cluster, child).await;
         let text = fs::read_to_string(format!("/proc/{}/cwd/{file}", row["pid"])).unwrap_or_default();
         (row, text)
     };

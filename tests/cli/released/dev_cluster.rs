@@ -35,7 +35,7 @@ pub fn has_own_network() -> bool {
 }
 
 /// A running cluster that uses the current rules.
-pub struct Grove<'f> {
+pub struct DevCluster<'f> {
     /// The unpacked archive.
     pub folder: &'f TempDir,
     /// The folder of `pando dev`.
@@ -47,20 +47,20 @@ pub struct Grove<'f> {
     dev: Dev,
 }
 
-impl<'f> Grove<'f> {
+impl<'f> DevCluster<'f> {
     /// Starts the cluster of the data folder, and checks its voters and events.
     pub fn open(folder: &'f TempDir) -> Self {
         let identities = "data/identities/n1 data/identities/n2 data/identities/n3 data/identities/admin";
         run(folder.path(), &format!("certs renew --ca data/ca {identities}")).with_code(0);
-        let grove = Self::start(folder, "data");
-        let status = grove.pando("cluster status --output json").json();
+        let cluster = Self::start(folder, "data");
+        let status = cluster.pando("cluster status --output json").json();
         let then = shown(folder, "cluster.json").remove(0);
         assert_eq!(status["cluster"], then["cluster"]);
         assert_holds("voters", &status["voters"], &without(&then["voters"], &["lag"]));
         let events = shown(folder, "events.json");
-        let now = grove.pando("events --after 0 --output json").json_lines();
+        let now = cluster.pando("events --after 0 --output json").json_lines();
         assert_holds("events", &json!(now[..events.len()]), &json!(events));
-        grove
+        cluster
     }
 
     /// Restores the backup into a new cluster. That cluster has the old CA, so it can judge the old certificates.
@@ -70,13 +70,13 @@ impl<'f> Grove<'f> {
         for file in ["ca.key", "ca.pem"] {
             fs::copy(folder.path().join("data/ca").join(file), authority.join(file)).unwrap();
         }
-        let grove = Self::start(folder, "new");
-        let summary = grove
+        let cluster = Self::start(folder, "new");
+        let summary = cluster
             .pando("cluster snapshot inspect said/backup.pando --output json")
             .json();
         assert_holds("backup", &summary, &shown(folder, "backup.json")[0]);
-        grove.pando("cluster snapshot restore said/backup.pando");
-        grove
+        cluster.pando("cluster snapshot restore said/backup.pando");
+        cluster
     }
 
     fn start(folder: &'f TempDir, data: &str) -> Self {
