@@ -1,4 +1,4 @@
-//! Upgrades in place, with real nodes.
+//! Upgrades in place (handovers): a real node switches to a new program while its children keep running.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -123,13 +123,13 @@ for number in itertools.count():
 "#;
 
 #[tokio::test]
-async fn all_nodes_are_upgraded_and_no_process_line_or_new_connection_is_lost() {
+async fn an_upgrade_in_place_keeps_all_processes_log_lines_and_new_connections() {
     upgrade_all_nodes_from(env!("CARGO_BIN_EXE_other-node").into()).await;
 }
 
 #[tokio::test]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn release_0_8_hands_over_its_children_and_its_guard() {
+async fn an_upgrade_in_place_from_release_0_8_keeps_the_pids_of_the_children() {
     upgrade_all_nodes_from(programs::of_release("0.8").join("pando-node")).await;
 }
 
@@ -337,7 +337,7 @@ async fn a_reload_keeps_the_port_open_and_restarts_only_the_mailbox_worker() {
 }
 
 #[tokio::test]
-async fn a_program_that_cannot_take_over_never_leaves_children_without_a_node() {
+async fn a_failed_handover_never_leaves_children_running_without_their_node() {
     let (installation, mut cluster) = Installation::with_cluster(1, 2).await;
     cluster.bring_up(&sleepers("name = 't'", &["a", "b", "c"])).await;
     let before = pids(&cluster).await;
@@ -377,7 +377,7 @@ async fn a_program_that_cannot_take_over_never_leaves_children_without_a_node() 
 }
 
 #[tokio::test]
-async fn a_stop_signal_between_the_programs_stops_the_children_in_order() {
+async fn a_sigterm_during_a_handover_stops_the_node_and_its_children_cleanly() {
     let (installation, mut cluster) = Installation::with_cluster(1, 1).await;
     cluster.bring_up(&sleepers("name = 't'", &["a", "b"])).await;
     installation.install_script(r#"[ "$1" = run ] && kill -TERM $$; exec $NEW "$@""#);
@@ -526,7 +526,7 @@ async fn a_handover_is_cancelled_at_once_if_a_moved_worker_fails_for_good() {
 }
 
 #[tokio::test]
-async fn an_upgrade_watches_all_trees_at_the_same_time() {
+async fn an_upgrade_waits_for_the_readiness_of_all_trees_in_parallel() {
     let (installation, cluster) = Installation::with_cluster(1, 0).await;
     // Each tree must stay whole for half a second. One after the other, they would exceed the timeout.
     let trees = Vec::from_iter((0..50).map(|number| sleepers(&format!("name = 't{number}'"), &["a"])));

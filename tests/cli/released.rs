@@ -1,4 +1,4 @@
-//! Data that a released build wrote opens completely, and programs that were written for one keep working.
+//! Backward compatibility: this build opens the stored data of each release, and runs the programs written for it.
 
 mod answers;
 mod archive;
@@ -25,7 +25,7 @@ use super::Ran;
 use super::dev::{Dev, run};
 
 #[tokio::test]
-async fn each_voter_holds_what_the_first_release_showed() {
+async fn the_log_and_snapshot_of_each_voter_of_release_0_2_give_the_recorded_state() {
     let folder = unpacked("d9f8942");
     let events = shown(&folder, "events.json");
     for node in ["n1", "n2", "n3"] {
@@ -63,7 +63,7 @@ async fn each_voter_holds_what_the_first_release_showed() {
 }
 
 #[test]
-fn a_cluster_of_the_first_release_starts_and_keeps_working() {
+fn a_cluster_of_release_0_2_starts_and_keeps_working() {
     // The data names fixed ports.
     if !namespace::is_inside() {
         return namespace::run_again(&["--net"]);
@@ -92,7 +92,7 @@ fn a_cluster_of_the_first_release_starts_and_keeps_working() {
 }
 
 #[tokio::test]
-async fn the_programs_of_the_first_two_releases_still_work() {
+async fn the_rust_programs_written_for_releases_0_2_and_0_6_still_work() {
     let cluster = node_with_current_rules().await;
     for (program, tree, read) in [
         (
@@ -112,22 +112,22 @@ async fn the_programs_of_the_first_two_releases_still_work() {
 }
 
 #[tokio::test]
-async fn the_rust_program_of_the_third_release_still_works() {
+async fn the_rust_program_written_for_release_0_7_still_works() {
     assert_rust_program_passes(env!("CARGO_BIN_EXE_outside-941eb369")).await;
 }
 
 #[tokio::test]
-async fn the_rust_program_of_the_fourth_release_still_works() {
+async fn the_rust_program_written_for_release_0_8_still_works() {
     assert_rust_program_passes(env!("CARGO_BIN_EXE_outside-33ffd81e")).await;
 }
 
 #[tokio::test]
-async fn the_python_program_of_the_third_release_still_works() {
+async fn the_python_program_written_for_release_0_7_still_works() {
     assert_python_program_passes("941eb369.py").await;
 }
 
 #[tokio::test]
-async fn the_python_program_of_the_fourth_release_still_works() {
+async fn the_python_program_written_for_release_0_8_still_works() {
     assert_python_program_passes("33ffd81e.py").await;
 }
 

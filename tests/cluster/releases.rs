@@ -1,4 +1,4 @@
-//! Programs of earlier releases work in one cluster with those of this build.
+//! Rolling upgrades and downgrades between real builds of earlier releases and this build.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -17,43 +17,43 @@ use super::versions::{a_new_key_waits_for_upgrades_from, upgrade};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn nodes_of_release_0_2_are_named_as_too_old_for_a_new_key() {
+async fn nodes_of_release_0_2_are_named_as_too_old_for_a_new_spec_key() {
     a_new_key_waits_for_upgrades_from(programs::of_release("0.2").join("pando-node"), 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn nodes_of_release_0_6_are_named_as_too_old_for_a_new_key() {
+async fn nodes_of_release_0_6_are_named_as_too_old_for_a_new_spec_key() {
     a_new_key_waits_for_upgrades_from(programs::of_release("0.6").join("pando-node"), 6).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn both_command_lines_work_at_each_step_of_an_upgrade_from_release_0_2() {
+async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_2() {
     upgrade_under_old_and_new_leaders(programs::of_release("0.2")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn both_command_lines_work_at_each_step_of_an_upgrade_from_release_0_6() {
+async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_6() {
     upgrade_under_old_and_new_leaders(programs::of_release("0.6")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn both_command_lines_work_at_each_step_of_an_upgrade_from_release_0_7() {
+async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_7() {
     upgrade_under_old_and_new_leaders(programs::of_release("0.7")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn both_command_lines_work_at_each_step_of_an_upgrade_from_release_0_8() {
+async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_8() {
     upgrade_under_old_and_new_leaders(programs::of_release("0.8")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn nodes_of_release_0_6_lose_no_bytes_in_silence_and_serve_no_restricted_address() {
+async fn nodes_of_release_0_6_fail_a_task_with_binary_output_or_input_and_serve_no_service_with_allow() {
     let program = Some(programs::of_release("0.6").join("pando-node"));
     let mut cluster = Cluster::with(Options {
         voters: 1,
@@ -107,19 +107,19 @@ async fn nodes_of_release_0_6_lose_no_bytes_in_silence_and_serve_no_restricted_a
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn a_cluster_that_holds_its_rules_goes_back_to_release_0_6() {
+async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_6() {
     go_back_to(programs::of_release("0.6"), 6).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn a_cluster_that_holds_its_rules_goes_back_to_release_0_7() {
+async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_7() {
     go_back_to(programs::of_release("0.7"), 7).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn a_cluster_that_holds_its_rules_goes_back_to_release_0_8() {
+async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_8() {
     go_back_to(programs::of_release("0.8"), 8).await;
 }
 

@@ -1,5 +1,7 @@
-//! The released structs and variants that a program can build only with a literal. If this file does not compile,
-//! one of them has gained or lost a field, which breaks such programs. Add a new type or variant instead.
+//! Checks at compile time that released structs and enum variants without a constructor keep their fields.
+//!
+//! A program can build them only with a literal. If this file does not compile, one of them has gained or lost a field,
+//! which breaks such programs. Add a new type or variant instead.
 
 use pando_protocol::*;
 

@@ -1,4 +1,4 @@
-//! The messages between a node and its guard keep their bytes: `tests/fixtures/guard`.
+//! The encoding of the messages between a node and its guard process must not change: `tests/fixtures/guard`.
 //!
 //! After an upgrade in place, the guard and the reapers of the old release keep running. Each sample names all its
 //! fields, and each variant needs a sample. So if this test asks for a change, first read "Stay compatible" in
@@ -46,7 +46,7 @@ const LIMITS: ResourceLimits = ResourceLimits {
 };
 
 #[test]
-fn golden_bytes_of_the_guard_are_written_and_read_as_they_were() {
+fn the_messages_of_the_guard_match_their_golden_bytes() {
     let mut golden = Golden::open(&Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/guard"));
     compare(&mut golden, "ToGuard", &to_guard());
     compare(&mut golden, "FromGuard", &from_guard());

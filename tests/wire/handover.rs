@@ -1,4 +1,4 @@
-//! This build reads what released builds hand over in an upgrade in place: `tests/fixtures/handover`.
+//! This build decodes the state that a released node saves for an upgrade in place: `tests/fixtures/handover`.
 //!
 //! Each sample has the bytes that a release has written, and their meaning as JSON. No two fields of a struct have the
 //! same values in all samples, so swapped fields change the meaning. The meaning leaves out specs and routes, because the
@@ -31,7 +31,7 @@ fn the_handover_of_release_0_8_keeps_its_bytes_and_its_meaning() {
 }
 
 #[test]
-fn a_renamed_field_passes_and_two_swapped_fields_fail() {
+fn the_comparison_with_a_sample_accepts_a_renamed_field_and_refuses_swapped_fields() {
     #[derive(Serialize, Deserialize)]
     struct Renamed {
         main: u32,

@@ -1,4 +1,4 @@
-//! Asks a stored state or a running cluster, and gives the answers in the form that the files of `said/` have.
+//! Test helper that queries a stored state or a running cluster, and returns JSON as the command line prints it.
 
 use pando_node_api::handlers::reports;
 use pando_protocol::client::Client;

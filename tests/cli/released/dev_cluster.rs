@@ -1,4 +1,6 @@
-//! Runs `pando dev` on the data folder or the backup of a release. The data names fixed ports, so a test needs its own network.
+//! Test helper that runs `pando dev` on the data folder or the backup of an earlier release.
+//!
+//! The data names fixed ports, so a test needs its own network.
 
 use std::fs;
 use std::io::{self, Read, Write};

@@ -1,4 +1,6 @@
-//! The data folder and the backup of release 0.8 (33ffd81e). It has the trees of the third release, and four new ones.
+//! This build opens the data folder of release 0.8 (33ffd81e), and restores its backup.
+//!
+//! The data has the trees of release 0.7, and four new ones in each set.
 
 mod agents;
 mod cron;
@@ -18,7 +20,7 @@ use super::stored;
 use super::third::{self, SETS, VOTERS, shown_id};
 
 #[tokio::test]
-async fn each_voter_holds_what_the_fourth_release_showed() {
+async fn the_log_and_snapshot_of_each_voter_of_release_0_8_give_the_recorded_state() {
     let folder = unpacked("33ffd81e");
     // Only a running leader knows the age of a lease.
     let nodes = without(&shown(&folder, "nodes.json")[0], &["lease_age_ms"]);
@@ -32,7 +34,7 @@ async fn each_voter_holds_what_the_fourth_release_showed() {
 }
 
 #[tokio::test]
-async fn the_folder_of_the_fourth_release_gives_a_working_cluster() {
+async fn the_data_folder_of_release_0_8_gives_a_working_cluster() {
     if !has_own_network() {
         return;
     }
@@ -54,7 +56,7 @@ async fn the_folder_of_the_fourth_release_gives_a_working_cluster() {
 }
 
 #[tokio::test]
-async fn the_backup_of_the_fourth_release_gives_a_working_cluster() {
+async fn the_backup_of_release_0_8_gives_a_working_cluster() {
     if !has_own_network() {
         return;
     }

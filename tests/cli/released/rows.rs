@@ -1,4 +1,4 @@
-//! Reads and compares rows of JSON.
+//! Test helpers that read JSON values, and compare them with recorded ones.
 
 use pando_protocol::ids::Path;
 use pando_tests::cluster::path;

@@ -1,4 +1,4 @@
-//! The data folder and the backup of release 32b8368.
+//! This build opens the data folder of release 0.6 (32b8368), and restores its backup.
 
 use pando_tests::cluster::SOON;
 use pando_tests::wait::wait_until_blocking;
@@ -12,7 +12,7 @@ use super::rows::text_of;
 use super::stored;
 
 #[tokio::test]
-async fn each_voter_holds_what_the_second_release_showed() {
+async fn the_log_and_snapshot_of_each_voter_of_release_0_6_give_the_recorded_state() {
     let folder = unpacked("32b8368");
     for node in ["n1", "n2", "n3"] {
         let state = stored::checked_voter(&folder, node).await;
@@ -21,7 +21,7 @@ async fn each_voter_holds_what_the_second_release_showed() {
 }
 
 #[tokio::test]
-async fn the_folder_and_the_backup_of_the_second_release_give_working_clusters() {
+async fn the_data_folder_and_the_backup_of_release_0_6_give_working_clusters() {
     if !has_own_network() {
         return;
     }

@@ -1,4 +1,4 @@
-//! Compares a cluster with the files of `said/` that every release since 32b8368 has.
+//! Compares a cluster with the output that a release recorded in `said/`. Each archive since 0.6 has these files.
 
 use pando_protocol::message::Query;
 use pando_protocol::token::TokenHash;

@@ -1,4 +1,4 @@
-//! The data folder and the backup of release 941eb369.
+//! This build opens the data folder of release 0.7 (941eb369), and restores its backup.
 
 mod content;
 pub mod working;
@@ -21,7 +21,7 @@ pub const SETS: [&str; 2] = ["early", "late"];
 pub const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 
 #[tokio::test]
-async fn each_voter_holds_what_the_third_release_showed() {
+async fn the_log_and_snapshot_of_each_voter_of_release_0_7_give_the_recorded_state() {
     let folder = unpacked("941eb369");
     for node in VOTERS {
         checked_voter(&folder, node).await;
@@ -29,7 +29,7 @@ async fn each_voter_holds_what_the_third_release_showed() {
 }
 
 #[tokio::test]
-async fn the_folder_of_the_third_release_gives_a_working_cluster() {
+async fn the_data_folder_of_release_0_7_gives_a_working_cluster() {
     if !has_own_network() {
         return;
     }
@@ -56,7 +56,7 @@ async fn the_folder_of_the_third_release_gives_a_working_cluster() {
 }
 
 #[tokio::test]
-async fn the_backup_of_the_third_release_gives_a_working_cluster() {
+async fn the_backup_of_release_0_7_gives_a_working_cluster() {
     if !has_own_network() {
         return;
     }

@@ -1,4 +1,4 @@
-//! The agents `retired-*` and `lost-*` return with their old certificates.
+//! Checks that an agent that release 0.8 revoked is still refused, and that one that it lost is still avoided.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,4 +1,4 @@
-//! The trees `/cron-*` have jobs on every node, and a job that prints its scheduled time.
+//! Checks that the cron jobs that release 0.8 stored in `/cron-*` still run, also those on every node.
 
 use pando_protocol::message::Query;
 use pando_tests::cluster::{SOON, path};

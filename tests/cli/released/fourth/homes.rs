@@ -1,4 +1,6 @@
-//! The trees `/homes-*` have children that stay with their folders. Each run appends a line to the file `rows` there.
+//! Checks that the children with `place.stay` that release 0.8 stored in `/homes-*` start in their old folders.
+//!
+//! Each run appends a line to the file `rows` there.
 
 use std::fs;
 use std::path::{Path, PathBuf};

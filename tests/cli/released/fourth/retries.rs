@@ -1,4 +1,4 @@
-//! The trees `/retries-*` have paused mailboxes whose messages wait for a retry.
+//! Checks that the failed messages that release 0.8 stored in `/retries-*` keep their attempts and are retried.
 
 use pando_protocol::message::Query;
 use pando_tests::cluster::{SOON, path};

@@ -1,4 +1,6 @@
-//! The problems of the cluster, and the trees `/watch-*`, whose `pando alert` appends them to the file `calls`.
+//! Checks that the problems in the data of release 0.8 are still reported, also by the `pando alert` in `/watch-*`.
+//!
+//! That child appends them to the file `calls`.
 
 use std::fs;
 

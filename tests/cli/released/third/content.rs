@@ -1,4 +1,6 @@
-//! Compares a stopped voter or a running cluster with what release 941eb369 showed. Nothing here changes the cluster.
+//! Compares stored keys, specs, jobs and revocations with the output that release 0.7 recorded.
+//!
+//! Nothing here changes the cluster.
 
 use std::path::Path;
 

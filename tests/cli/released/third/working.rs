@@ -1,4 +1,6 @@
-//! Uses a running cluster that has the data of release 941eb369. The archive of 33ffd81e has these trees too.
+//! Checks that the tokens, services, actors and jobs that release 0.7 stored still work in a running cluster.
+//!
+//! The later archives have these trees too.
 
 use std::fs;
 use std::io;
