@@ -3,6 +3,7 @@
 mod answers;
 mod archive;
 mod dev_cluster;
+mod fifth;
 mod fourth;
 mod rows;
 mod second;

@@ -3,10 +3,11 @@
 use pando_node_api::handlers::reports;
 use pando_protocol::client::Client;
 use pando_protocol::json::{DeadLetterJson, MessageJson};
+use pando_protocol::mail::StatusReport;
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
 use pando_protocol::spec_file::to_toml;
 use pando_supervision::Cluster;
-use pando_tests::cluster::SOON;
+use pando_tests::cluster::{SOON, path};
 use pando_tests::wait::wait_until;
 use serde_json::{Value, json};
 
@@ -36,11 +37,17 @@ impl Answers for Client {
     }
 }
 
+/// The row of one mailbox.
+pub async fn mailbox(cluster: &impl Answers, name: &str) -> Value {
+    cluster.ask(Query::Mailboxes(Some(path(name)))).await[0].clone()
+}
+
 /// The content of an answer, as the command line shows it.
 fn plain(found: Found) -> Value {
     match found {
         Found::DeadLetters { letters, .. } => json!(DeadLetterJson::list(letters)),
         Found::Messages(messages) => json!(MessageJson::list(messages)),
+        Found::MessageStatus(status) => json!(StatusReport::new(String::new(), status)),
         Found::Keys { keys, .. } => json!(keys),
         Found::Spec(spec) => json!(to_toml(&spec)),
         Found::ClusterId(id) => json!(id.map(|id| id.to_string())),

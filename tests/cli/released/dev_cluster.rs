@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use super::super::Ran;
 use super::super::dev::{Dev, run};
 use super::answers::Answers;
-use super::archive::{has_lost_its_runs, shown};
+use super::archive::{has_lost_its_runs, shown, shown_rows};
 use super::rows::{assert_holds, path_of, text_of, without};
 
 /// Whether the calling test has its own network. If not, this has run it again in one, and the caller must return.
@@ -46,6 +46,8 @@ pub struct DevCluster<'f> {
     pub client: Client,
     /// The address of the HTTP API of one node.
     pub http: String,
+    /// Whether the cluster comes from the backup.
+    pub is_restored: bool,
     dev: Dev,
 }
 
@@ -72,7 +74,8 @@ impl<'f> DevCluster<'f> {
         for file in ["ca.key", "ca.pem"] {
             fs::copy(folder.path().join("data/ca").join(file), authority.join(file)).unwrap();
         }
-        let cluster = Self::start(folder, "new");
+        let mut cluster = Self::start(folder, "new");
+        cluster.is_restored = true;
         let summary = cluster
             .pando("cluster snapshot inspect said/backup.pando --output json")
             .json();
@@ -95,6 +98,7 @@ impl<'f> DevCluster<'f> {
             data,
             client,
             http: format!("127.0.0.1:{}", nodes[0]["http"]),
+            is_restored: false,
             dev,
         }
     }
@@ -105,9 +109,34 @@ impl<'f> DevCluster<'f> {
         run(self.folder.path(), line).with_code(0)
     }
 
+    /// Applies the text of a spec.
+    pub fn apply(&self, spec: &str) {
+        fs::write(self.folder.path().join("spec.toml"), spec).unwrap();
+        self.pando("apply spec.toml");
+    }
+
+    /// The rows of the tree that the release showed. A backup has no nodes, so after a restore an unreachable child waits.
+    pub fn expected_tree(&self) -> Vec<Value> {
+        let mut rows = shown_rows(self.folder, "tree.json");
+        for row in &mut rows {
+            if self.is_restored && row["state"] == "unreachable" {
+                row["waiting"] = json!(format!(
+                    "it runs only on {}, which is not a node of this cluster",
+                    text_of(row, "node")
+                ));
+            }
+            for key in ["state", "verdict", "health"] {
+                if self.is_restored && row[key] == "unreachable" {
+                    row[key] = json!("waiting");
+                }
+            }
+        }
+        rows
+    }
+
     /// Waits until every member has its old state and every service answers. Checks that no ending was lost.
     pub async fn assert_runs_as_before(&self) {
-        let expected = states(&shown(self.folder, "tree.json")[0]);
+        let expected = states(&json!(self.expected_tree()));
         let present = async || states(&self.client.ask(Query::Tree(None)).await);
         let missing = async || {
             let now = present().await;

@@ -2,15 +2,16 @@
 //!
 //! The data has the trees of release 0.7, and four new ones in each set.
 
-mod agents;
+pub mod agents;
 mod cron;
-mod homes;
+pub mod homes;
 mod retries;
-mod watch;
+pub mod watch;
 
 use pando_protocol::message::Query;
-use pando_supervision::report;
+use pando_supervision::{Cluster, report};
 use serde_json::json;
+use tempfile::TempDir;
 
 use super::answers::Answers;
 use super::archive::{shown, unpacked};
@@ -22,14 +23,8 @@ use super::third::{self, SETS, VOTERS, shown_id};
 #[tokio::test]
 async fn the_log_and_snapshot_of_each_voter_of_release_0_8_give_the_recorded_state() {
     let folder = unpacked("33ffd81e");
-    // Only a running leader knows the age of a lease.
-    let nodes = without(&shown(&folder, "nodes.json")[0], &["lease_age_ms"]);
     for node in VOTERS {
-        let state = third::checked_voter(&folder, node).await;
-        retries::assert_kept(&folder, &state).await;
-        // A stopped voter has forgotten no reply, so the bytes of its mailboxes are the same too.
-        stored::assert_mailboxes(&folder, &state, |_, _| Vec::new()).await;
-        assert_holds("nodes", &json!(report::nodes(&state)), &nodes);
+        checked_voter(&folder, node).await;
     }
 }
 
@@ -70,10 +65,26 @@ async fn the_backup_of_release_0_8_gives_a_working_cluster() {
     cluster.stop();
 }
 
+/// Checks a stopped voter of this release or a later one. Returns its state after the last shown event.
+pub async fn checked_voter(folder: &TempDir, node: &str) -> Cluster {
+    let state = third::checked_voter(folder, node).await;
+    retries::assert_kept(folder, &state).await;
+    // A stopped voter has forgotten no reply, so the bytes of its mailboxes are the same too.
+    stored::assert_mailboxes(folder, &state, |_, _| Vec::new()).await;
+    // Only a running leader knows the age of a lease.
+    let nodes = without(&shown(folder, "nodes.json")[0], &["lease_age_ms"]);
+    assert_holds("nodes", &json!(report::nodes(&state)), &nodes);
+    state
+}
+
 /// Compares the cluster with `said/`, and then lets each kind of stored work go on.
-async fn assert_works(cluster: &DevCluster<'_>) {
-    watch::assert_old_problems(cluster).await;
+pub async fn assert_works(cluster: &DevCluster<'_>) {
+    watch::assert_old_problems(cluster, &watch::LASTING).await;
     retries::assert_kept(cluster.folder, &cluster.client).await;
+    // This comes early, because the cluster forgets a done id after some minutes.
+    for set in SETS {
+        retries::assert_done_id_belongs_to_its_key(cluster, set).await;
+    }
     third::working::assert_works(cluster).await;
     for set in SETS {
         retries::assert_go_on(cluster, set).await;

@@ -16,7 +16,8 @@ pub async fn checked_voter(folder: &TempDir, node: &str) -> Cluster {
     let state = states_from(folder, node, events.len() as u64).await.remove(0);
     let rows: Vec<_> = state.events.values().map(|event| report::event_row(event)).collect();
     assert_holds("events", &json!(rows), &json!(events));
-    let tree = without(&shown(folder, "tree.json")[0], &["restart_rate", "verdict"]);
+    // Only a running node knows the health of a member.
+    let tree = without(&shown(folder, "tree.json")[0], &["restart_rate", "verdict", "health"]);
     assert_holds("tree", &state.ask(Query::Tree(None)).await, &tree);
     for member in shown(folder, "history.jsonl") {
         assert_eq!(

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::answers::Answers;
-use super::archive::{shown, unpacked};
+use super::archive::{shown, shown_rows, unpacked};
 use super::dev_cluster::{DevCluster, has_own_network};
 use super::rows::{assert_holds, without};
 use super::stored;
@@ -75,7 +75,10 @@ pub async fn checked_voter(folder: &TempDir, node: &str) -> Cluster {
     content::assert_kept(folder, &state).await;
     assert_eq!(state.ask(Query::ClusterId).await, shown_id(folder));
     let tree = state.ask(Query::Tree(None)).await;
-    assert_eq!(content::changed_verdicts(folder, &tree), [""; 0]);
+    assert_eq!(
+        content::changed_verdicts(&shown_rows(folder, "tree.json"), &tree),
+        [""; 0]
+    );
     // No time passes for a stopped voter, so it also has its old workers and the old times of its schedules.
     let mailboxes = without(
         &shown(folder, "mailbox.json")[0],

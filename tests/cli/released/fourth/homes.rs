@@ -24,18 +24,29 @@ const STAYING: [&str; 4] = ["db/0", "db/1", "moved", "unmarked"];
 pub async fn restore_folders(cluster: &DevCluster<'_>) {
     for set in SETS {
         for name in STAYING {
-            let child = format!("/homes-{set}/{name}");
-            assert_waits_for_marker(cluster, &child).await;
-            let old = home(cluster, &cluster.folder.path().join("data"), &child);
-            let new = home(cluster, &cluster.data, &child);
-            assert!(!new.join("rows").exists(), "{child} has run without its data");
-            fs::create_dir_all(&new).unwrap();
-            // The marker comes last, because it lets the child start.
-            let marker = if name == "unmarked" { PUT_ASIDE } else { MARKER };
-            for file in ["rows", marker] {
-                fs::rename(old.join(file), new.join(file)).unwrap();
-            }
+            restore_folder(cluster, &format!("/homes-{set}/{name}")).await;
         }
+    }
+}
+
+/// Checks that a child of a restored backup waits for its folder, and moves that out of the archive.
+pub async fn restore_folder(cluster: &DevCluster<'_>, child: &str) {
+    assert_waits_for_marker(cluster, child).await;
+    let new = home(cluster, &cluster.data, child);
+    assert!(!new.join("rows").exists(), "{child} has run without its data");
+    move_files(&home(cluster, &cluster.folder.path().join("data"), child), &new);
+}
+
+/// Moves the files of a working folder. The marker comes last, because it lets the child start.
+pub fn move_files(old: &Path, new: &Path) {
+    fs::create_dir_all(new).unwrap();
+    let mut files: Vec<_> = fs::read_dir(old)
+        .unwrap()
+        .map(|file| file.unwrap().file_name())
+        .collect();
+    files.sort_by_key(|file| file == MARKER);
+    for file in files {
+        fs::rename(old.join(&file), new.join(&file)).unwrap();
     }
 }
 
@@ -64,7 +75,7 @@ async fn assert_waits_for_marker(cluster: &DevCluster<'_>, child: &str) {
     assert_eq!(now["node"], shown_row(cluster.folder, child)["node"], "{child}");
 }
 
-async fn assert_runs_on(cluster: &DevCluster<'_>, child: &str, node: &str) {
+pub async fn assert_runs_on(cluster: &DevCluster<'_>, child: &str, node: &str) {
     let now = wait_until(
         child,
         SOON,
@@ -76,13 +87,13 @@ async fn assert_runs_on(cluster: &DevCluster<'_>, child: &str, node: &str) {
 }
 
 /// The working folder of a child below this folder of `pando dev`, on the node that the release showed.
-fn home(cluster: &DevCluster<'_>, data: &Path, child: &str) -> PathBuf {
+pub fn home(cluster: &DevCluster<'_>, data: &Path, child: &str) -> PathBuf {
     data.join(format!(
         "{}/data/work{child}",
         text_of(&shown_row(cluster.folder, child), "node")
     ))
 }
 
-fn runs_in(folder: &Path) -> usize {
+pub fn runs_in(folder: &Path) -> usize {
     fs::read_to_string(folder.join("rows")).unwrap().lines().count()
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::super::super::dev::run;
-use super::super::answers::Answers;
+use super::super::answers::{Answers, mailbox};
 use super::super::dev_cluster::DevCluster;
 use super::super::rows::{assert_holds, text_of};
 use super::super::stored;
@@ -25,7 +25,6 @@ pub async fn assert_kept(folder: &TempDir, cluster: &impl Answers) {
 
 pub async fn assert_go_on(cluster: &DevCluster<'_>, set: &str) {
     let orders = format!("/retries-{set}/orders");
-    assert_done_id_belongs_to_its_key(cluster, &orders).await;
     cluster.pando(&format!("mailbox resume {orders}"));
     assert_eq!(ask(cluster, &orders, "bob", 1), "901");
     assert_holds(
@@ -40,7 +39,8 @@ pub async fn assert_go_on(cluster: &DevCluster<'_>, set: &str) {
     assert_third_crash_makes_a_dead_letter(cluster, &orders).await;
 }
 
-async fn assert_done_id_belongs_to_its_key(cluster: &DevCluster<'_>, orders: &str) {
+pub async fn assert_done_id_belongs_to_its_key(cluster: &DevCluster<'_>, set: &str) {
+    let orders = &format!("/retries-{set}/orders");
     cluster.pando(&format!("send {orders} --id paid --key alice 5"));
     let refused = run(cluster.folder.path(), &format!("send {orders} --id paid --key bob 5")).with_code(4);
     assert!(refused.stderr.contains("key"), "{refused:#?}");
@@ -77,8 +77,4 @@ fn ask(cluster: &DevCluster<'_>, orders: &str, key: &str, amount: u32) -> String
         .stdout
         .trim()
         .to_owned()
-}
-
-async fn mailbox(cluster: &impl Answers, name: &str) -> Value {
-    cluster.ask(Query::Mailboxes(Some(path(name)))).await[0].clone()
 }

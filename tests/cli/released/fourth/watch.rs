@@ -7,30 +7,52 @@ use std::fs;
 use pando_protocol::message::Query;
 use pando_tests::cluster::SOON;
 use pando_tests::wait::wait_until;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::super::answers::Answers;
-use super::super::archive::{shown, shown_row};
+use super::super::archive::shown;
 use super::super::dev_cluster::DevCluster;
 use super::super::rows::text_of;
 use super::super::third::working::row;
-use super::SETS;
+use super::{SETS, VOTERS};
+
+/// These kinds of problems follow from the stored state. Others begin or end as time passes.
+pub const LASTING: [&str; 6] = [
+    "update_halted",
+    "failed",
+    "data_missing",
+    "job_failed",
+    "quarantined",
+    "dead_letters",
+];
 
 /// Removes the calls that the release has made, so that they cannot pass for new ones.
 pub fn remove_old_alerts(folder: &TempDir) {
     for set in SETS {
-        let alert = shown_row(folder, &format!("/watch-{set}/alert"));
-        let calls = format!("data/{}/data/work/watch-{set}/alert/calls", text_of(&alert, "node"));
-        fs::remove_file(folder.path().join(calls)).unwrap();
+        for node in VOTERS {
+            let calls = folder
+                .path()
+                .join(format!("data/{node}/data/work/watch-{set}/alert/calls"));
+            if calls.exists() {
+                fs::remove_file(calls).unwrap();
+            }
+        }
     }
 }
 
-/// Waits for the problems that follow from the stored state. The others begin or end as time passes.
-pub async fn assert_old_problems(cluster: &DevCluster<'_>) {
-    let expected = lasting(&shown(cluster.folder, "status.json")[0]["problems"]);
+/// Waits for the problems of these kinds that the release showed.
+pub async fn assert_old_problems(cluster: &DevCluster<'_>, kinds: &[&str]) {
+    let mut problems = shown(cluster.folder, "status.json")[0]["problems"].take();
+    for problem in problems.as_array_mut().unwrap() {
+        // A problem that several workers once had keeps the id of their pool, but only while the node runs.
+        if text_of(problem, "id").starts_with("workers:") {
+            problem["id"] = json!(format!("member:{}", text_of(problem, "subject")));
+        }
+    }
+    let expected = of_kinds(&problems, kinds);
     let missing = async || {
-        let now = lasting(&cluster.client.ask(Query::Problems(None)).await);
+        let now = of_kinds(&cluster.client.ask(Query::Problems(None)).await, kinds);
         expected
             .iter()
             .filter(|problem| !now.contains(problem))
@@ -53,26 +75,15 @@ pub async fn assert_goes_on(cluster: &DevCluster<'_>, set: &str) {
     assert_ne!(first["node"], second["node"]);
 }
 
-fn lasting(problems: &Value) -> Vec<String> {
-    let kinds = [
-        "update_halted",
-        "failed",
-        "data_missing",
-        "job_failed",
-        "quarantined",
-        "dead_letters",
-    ];
-    let rows = problems
-        .as_array()
-        .unwrap()
-        .iter()
-        .filter(|row| kinds.contains(&text_of(row, "kind")));
-    rows.map(|row| {
-        ["id", "kind", "subject", "severity"]
-            .map(|key| text_of(row, key))
-            .join(" ")
-    })
-    .collect()
+fn of_kinds(problems: &Value, kinds: &[&str]) -> Vec<String> {
+    let rows = problems.as_array().unwrap().iter();
+    rows.filter(|row| kinds.contains(&text_of(row, "kind")))
+        .map(|row| {
+            ["id", "kind", "subject", "severity"]
+                .map(|key| text_of(row, key))
+                .join(" ")
+        })
+        .collect()
 }
 
 /// Waits until a file of the child's process in `/proc` contains this text. Returns the row of the child.

@@ -43,10 +43,10 @@ pub fn shown_jobs(folder: &TempDir) -> Value {
     without(&json!(jobs), &TIMES_OF_JOBS)
 }
 
-/// The verdicts and reasons to wait that the release showed, and that `tree` does not have.
-pub fn changed_verdicts(folder: &TempDir, tree: &Value) -> Vec<String> {
+/// The verdicts and reasons to wait that these rows have, and that `tree` does not have.
+pub fn changed_verdicts(expected: &[Value], tree: &Value) -> Vec<String> {
     let now: Vec<_> = tree.as_array().unwrap().iter().map(outlook).collect();
-    shown_rows(folder, "tree.json")
+    expected
         .iter()
         .map(outlook)
         .filter(|then| !now.contains(then))
@@ -59,7 +59,10 @@ fn outlook(row: &Value) -> String {
     let reason = if reason.starts_with("its next time,") {
         "its next time"
     } else {
+        // The pause of a failed member runs down.
         reason
+            .split_once(" starts in ")
+            .map_or(reason, |(next_try, _)| next_try)
     };
     format!("{} {} ({reason})", text_of(row, "path"), text_of(row, "verdict"))
 }
@@ -72,6 +75,10 @@ fn changing_counters(now: &Value, then: &Value) -> Vec<&'static str> {
         .any(|part| mailbox.contains(part));
     if was_asked && now["bytes"].as_u64() < then["bytes"].as_u64() {
         return vec!["bytes"];
+    }
+    // The end of its worker has released the cancelled message that this mailbox held.
+    if mailbox == "/results-late/deaf" && now["purged"] == 1 && now["in_flight"] == 0 {
+        return vec!["purged", "in_flight", "bytes"];
     }
     Vec::new()
 }

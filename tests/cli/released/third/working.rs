@@ -26,8 +26,9 @@ const STRANGER: &str = "192.0.2.1";
 /// Compares the cluster with `said/`, and then lets each kind of stored work go on.
 pub async fn assert_works(cluster: &DevCluster<'_>) {
     cluster.assert_runs_as_before().await;
+    let expected = cluster.expected_tree();
     let changed = async || {
-        let mut changed = content::changed_verdicts(cluster.folder, &cluster.client.ask(Query::Tree(None)).await);
+        let mut changed = content::changed_verdicts(&expected, &cluster.client.ask(Query::Tree(None)).await);
         // The verdicts of `/retries-*` fade with time, and the reason of `unmarked` names the data folder.
         changed.retain(|verdict| !verdict.starts_with("/retries-") && !verdict.contains("/unmarked "));
         changed

@@ -1,0 +1,98 @@
+//! Checks that the failed and unreachable members that release 0.9 stored keep their causes, tries and pauses.
+//!
+//! They are in `/recover-*`, `/fallen-*` and `/unproven-*`, and `explain.jsonl` has their explanations.
+
+use std::time::Duration;
+
+use pando_protocol::message::Query;
+use pando_supervision::Cluster;
+use pando_tests::cluster::{SOON, path};
+use pando_tests::wait::wait_until;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::super::answers::Answers;
+use super::super::archive::shown;
+use super::super::dev_cluster::DevCluster;
+use super::super::rows::{assert_holds, text_of, without};
+
+/// No test runs this long. So a pause that has changed by more was not read correctly.
+const LONGEST_TEST: Duration = Duration::from_secs(1_800);
+
+pub async fn assert_kept_by_voter(folder: &TempDir, state: &Cluster) {
+    for member in shown(folder, "explain.jsonl") {
+        let name = text_of(&member, "path");
+        assert_explains(name, &explain(state, name).await, &member["explain"]);
+    }
+}
+
+/// Checks a running cluster. Its members must already have their old states.
+pub async fn assert_kept(cluster: &DevCluster<'_>) {
+    for member in shown(cluster.folder, "explain.jsonl") {
+        let name = text_of(&member, "path");
+        let (now, then) = (explain(&cluster.client, name).await, &member["explain"]);
+        if name.ends_with("/trying") {
+            // The stop has ended the run that the release showed, so only the try and its cause are the same.
+            let story = |explanation: &Value| text_of(explanation, "now").rsplit_once("; ").unwrap().1.to_owned();
+            assert_eq!(story(&now), story(then));
+            assert!(text_of(&now, "now").contains("; try 1 "), "{now:#}");
+        } else if cluster.is_restored && then["row"]["state"] == "unreachable" {
+            // A backup has no nodes, so this child only waits for its node.
+            assert_eq!(now["gives_up"], then["gives_up"]);
+        } else {
+            assert_explains(name, &now, then);
+        }
+    }
+}
+
+pub async fn assert_goes_on(cluster: &DevCluster<'_>, set: &str) {
+    let trying = format!("/recover-{set}/trying");
+    cluster.pando(&format!("kill {trying}"));
+    let look = async || explain(&cluster.client, &trying).await;
+    wait_until("the second try", SOON, look, |now| {
+        text_of(now, "now").contains("try 2 is running")
+    })
+    .await;
+}
+
+async fn explain(cluster: &impl Answers, member: &str) -> Value {
+    cluster.ask(Query::Explain(path(member))).await
+}
+
+fn assert_explains(name: &str, now: &Value, then: &Value) {
+    // The comparison of the trees covers the row.
+    assert_holds(name, now, &without(then, &["row", "now", "next"]));
+    for key in ["now", "next"] {
+        let [(text, times), (old_text, old_times)] = [now, then].map(|row| split_times(text_of(row, key)));
+        assert_eq!(text, old_text, "{name}");
+        let are_close = |(time, old): (&Duration, &Duration)| time.abs_diff(*old) < LONGEST_TEST;
+        assert!(
+            times.iter().zip(&old_times).all(are_close),
+            "{} was {}",
+            now[key],
+            then[key]
+        );
+    }
+}
+
+/// Separates a sentence from its durations, such as `71206 s`, because some of them follow the clock.
+fn split_times(sentence: &str) -> (String, Vec<Duration>) {
+    let (mut words, mut times) = (Vec::<&str>::new(), Vec::new());
+    for word in sentence.split(' ') {
+        let unit = match word.trim_end_matches([',', ';']) {
+            "ms" => Some(0.001),
+            "s" => Some(1.0),
+            "m" => Some(60.0),
+            "h" => Some(3_600.0),
+            _ => None,
+        };
+        match unit.zip(words.last().and_then(|last| last.parse::<f64>().ok())) {
+            Some((unit, number)) => {
+                *words.last_mut().unwrap() = "TIME";
+                times.push(Duration::from_secs_f64(number * unit));
+            }
+            None => words.push(word),
+        }
+    }
+    (words.join(" "), times)
+}
