@@ -123,6 +123,11 @@ async fn the_rust_program_written_for_release_0_8_still_works() {
 }
 
 #[tokio::test]
+async fn the_rust_program_written_for_release_0_9_still_works() {
+    assert_rust_program_passes(env!("CARGO_BIN_EXE_outside-0bbb8a21")).await;
+}
+
+#[tokio::test]
 async fn the_python_program_written_for_release_0_7_still_works() {
     assert_python_program_passes("941eb369.py").await;
 }
@@ -130,6 +135,11 @@ async fn the_python_program_written_for_release_0_7_still_works() {
 #[tokio::test]
 async fn the_python_program_written_for_release_0_8_still_works() {
     assert_python_program_passes("33ffd81e.py").await;
+}
+
+#[tokio::test]
+async fn the_python_program_written_for_release_0_9_still_works() {
+    assert_python_program_passes("0bbb8a21.py").await;
 }
 
 async fn assert_rust_program_passes(file: &str) {

@@ -243,3 +243,16 @@ literals! {
     task_streams::WindowSize { rows columns }
     worker::ToWorker::Cancel { id }
 }
+
+// Release 0.9 (0bbb8a21) adds these.
+literals! {
+    child::Request::Cancel { to id }
+    child::Request::Status { to id }
+    mail::Cancellation { was }
+    message::Change::CancelMessage { of id by }
+    message::Query::LastErrors { of among }
+    message::Query::MessageStatus { of id by }
+    operation::Operation::CancelMessage { of id by }
+    session::LeaderWord::Cancel { session hands }
+    worker::ToWorker::Withdraw { id }
+}
