@@ -1,4 +1,4 @@
-//! Takes a running site from release 0.8 to this build in place, and then to edition 3.
+//! Upgrades a busy database and its workers in place from a real release, and then applies the next spec edition.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -34,9 +34,9 @@ while True:
             pass
 "#;
 
-fn site(edition: u32, database: SocketAddr) -> String {
+fn site(release: &str, edition: u32, database: SocketAddr) -> String {
     let port = database.port();
-    let pando = programs::of_release("0.8").join("pando");
+    let pando = programs::of_release(release).join("pando");
     let pando = pando.display();
     let store = format!("exec 3<>/dev/tcp/127.0.0.1/{port} && echo $(cat) >&3 && grep -q stored <&3");
     format!(
@@ -50,17 +50,28 @@ fn site(edition: u32, database: SocketAddr) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn a_site_of_release_0_8_loses_no_row_and_no_message_on_its_way_to_edition_3() {
+async fn an_upgrade_from_release_0_8_and_to_edition_3_loses_no_database_row_and_no_message() {
+    upgrade_site("0.8", 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn an_upgrade_from_release_0_9_and_to_edition_4_loses_no_database_row_and_no_message() {
+    upgrade_site("0.9", 3).await;
+}
+
+/// Upgrades a site from a release whose newest edition is `edition`.
+async fn upgrade_site(release: &str, edition: u32) {
     if !needs::programs(&["python3", "bash"]) {
         return;
     }
     let (installation, cluster) = Installation::with_options(Options {
-        program: Some(programs::of_release("0.8").join("pando-node")),
+        program: Some(programs::of_release(release).join("pando-node")),
         ..Options::shipped_timers()
     })
     .await;
     let database = free_socket();
-    cluster.bring_up(&site(2, database)).await;
+    cluster.bring_up(&site(release, edition, database)).await;
     let stop = CancellationToken::new();
     let sender = tokio::spawn(send_numbers(cluster.client_of_all(), stop.clone()));
     wait_for_further_rows(database).await;
@@ -75,9 +86,16 @@ async fn a_site_of_release_0_8_loses_no_row_and_no_message_on_its_way_to_edition
     wait_until("the new rules", SOON, rules, |rules| *rules == Some(RULES)).await;
     assert_eq!(cluster.row("/site/db").await.pid, before.pid);
 
-    std::fs::write(cluster.folder().join("site.toml"), site(3, database)).unwrap();
+    std::fs::write(cluster.folder().join("site.toml"), site(release, edition + 1, database)).unwrap();
     cluster.done(&["apply", "site.toml", "--wait"]);
-    let after = cluster.runs_anew("/site/db", &before).await;
+    // Only edition 3 changes a default of the database, which therefore restarts once.
+    let after = if edition + 1 == 3 {
+        cluster.runs_anew("/site/db", &before).await
+    } else {
+        let after = cluster.row("/site/db").await;
+        assert_eq!(after.pid, before.pid);
+        after
+    };
     assert_eq!((&after.node, after.restarts), (&before.node, 0));
     wait_for_further_rows(database).await;
 

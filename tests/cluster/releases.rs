@@ -53,6 +53,12 @@ async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_9() {
+    upgrade_under_old_and_new_leaders(programs::of_release("0.9")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
 async fn nodes_of_release_0_6_fail_a_task_with_binary_output_or_input_and_serve_no_service_with_allow() {
     let program = Some(programs::of_release("0.6").join("pando-node"));
     let mut cluster = Cluster::with(Options {
@@ -121,6 +127,12 @@ async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_7() {
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
 async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_8() {
     go_back_to(programs::of_release("0.8"), 8).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_9() {
+    go_back_to(programs::of_release("0.9"), 9).await;
 }
 
 /// Upgrades a cluster that holds the rules of this release, uses it, and starts the release again.

@@ -21,11 +21,12 @@ struct Sample {
 }
 
 #[test]
-fn the_handover_of_release_0_8_keeps_its_bytes_and_its_meaning() {
+fn the_handover_record_of_releases_0_8_and_0_9_keeps_its_bytes_and_its_meaning() {
     assert_eq!(
         HANDOVER_VERSION, 1,
-        "with another version, an upgrade from 0.8 restarts all children"
+        "with another version, an upgrade from 0.8 or 0.9 restarts all children"
     );
+    // Release 0.9 writes the same bytes as 0.8, so it has no samples of its own.
     compare_file::<Envelope>("0.8/envelope.jsonl");
     compare_file::<HandoverRecord>("0.8/record.jsonl");
 }
