@@ -26,7 +26,7 @@ tests:
           - exp_labels: { tree: shop, severity: warning }
             exp_annotations:
               summary: a rolling update of tree shop has halted
-              todo: pando explain /shop says why; pando revert shop restores the previous spec
+              todo: pando explain /shop says why, and what to do
       - { eval_time: 2m, alertname: PandoUpdateHalted, exp_alerts: [] }
       - eval_time: 1m
         alertname: PandoUpdateReverted

@@ -23,7 +23,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "a rolling update of tree {{ $labels.tree }} has halted"
-          todo: "pando explain /{{ $labels.tree }} says why; pando revert {{ $labels.tree }} restores the previous spec"
+          todo: "pando explain /{{ $labels.tree }} says why, and what to do"
       - alert: PandoUpdateReverted
         expr: max by (cluster, job, tree) (pando_update_reverted) > 0
         labels: { severity: warning }

@@ -176,7 +176,7 @@ async fn a_failing_ping_is_announced_and_repeated_even_if_the_memory_is_missing(
     cluster.bring_up(&announcer_with(&cluster, flags)).await;
     has_lines(&cluster, "calls", "warning: The ping fails", 2).await;
     fs::write(cluster.folder().join("mended"), "").unwrap();
-    has_lines(&cluster, "calls", "ended: The ping fails", 1).await;
+    has_lines(&cluster, "calls", "ended: cluster had the problem ping_failed for", 1).await;
     let log = cluster.done(&["logs", "/alerts/a"]);
     assert!(log.contains("the memory /alerts/typo cannot be used"), "{log}");
     let (code, text) = said(&cluster.cli(&["alert", "--repeat", "0s", "--", "true"]));
@@ -207,7 +207,13 @@ async fn another_node_announces_the_end_of_a_problem_that_a_power_cut_has_delaye
     for node in cluster.others(&home) {
         cluster.node(&node).start();
     }
-    has_lines(&cluster, "calls", "ended: /db/main cannot start yet", 1).await;
+    has_lines(
+        &cluster,
+        "calls",
+        "ended: /db/main had the problem waiting for at most",
+        1,
+    )
+    .await;
     remembers(&cluster, "member:/db/main", false).await;
 }
 

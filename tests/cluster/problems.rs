@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_node_api::problems::{Observations, ProblemList, ProblemMemory};
+use pando_protocol::cause::ExitHow;
 use pando_protocol::health::HealthReport;
+use pando_protocol::mail::Leftover;
 use pando_protocol::message::Change;
 use pando_protocol::problem::Problem;
 use pando_rules_harness::rules::jobs::{PERIOD, due_command};
 use pando_rules_harness::rules::specs::written;
 use pando_rules_harness::rules::world::World;
-use pando_supervision::Command;
+use pando_supervision::{Command, EndProof, report};
 
 struct Watched {
     world: World,
@@ -294,4 +296,206 @@ fn a_member_is_healthy_only_if_that_is_known() {
     watched.world.crash("/t/a", 1);
     watched.after(1);
     assert_eq!(older.of(&watched.world.row("/t")).name, "restarted");
+}
+
+impl Watched {
+    /// The only problem, as `pando alert` would word it.
+    fn text(&mut self) -> String {
+        let list = self.list();
+        let [problem] = list.as_slice() else {
+            panic!("one problem is expected: {list:#?}")
+        };
+        format!(
+            "{}: {}. {}",
+            problem.severity.as_str(),
+            problem.summary(),
+            problem.action
+        )
+    }
+
+    #[track_caller]
+    fn says(&mut self, part: &str) {
+        let text = self.text();
+        assert!(text.contains(part), "{text}");
+    }
+
+    /// Lets each of these children crash whenever it runs.
+    fn outage(&mut self, children: &[&str], seconds: u64, error: &str) {
+        for _ in 0..seconds * 4 {
+            self.crash_ready(children, error);
+            self.world.advance(Duration::from_millis(250));
+        }
+        self.crash_ready(children, error);
+    }
+
+    fn crash_ready(&mut self, children: &[&str], error: &str) {
+        for child in children {
+            if self.world.is_ready(child) {
+                self.world.exit(child, ExitHow::Code(1), Some(error));
+            }
+        }
+    }
+}
+
+const WEB: [&str; 2] = ["/t/web/0", "/t/web/1"];
+
+#[test]
+fn a_problem_quotes_the_newest_cause_and_says_if_its_subject_runs_again() {
+    for root in ["edition = 3", "edition = 3\nwhen_spent = 'escalate'", "edition = 4"] {
+        let mut watched = Watched::with(root, &[("web", "count = 2")]);
+        watched.outage(&WEB, 30, "connection refused");
+        watched.says("connection refused");
+        watched.outage(&WEB, 60, "wrong password");
+        watched.says("wrong password");
+        assert!(!watched.text().contains("repeatedly on"));
+        while !WEB.iter().all(|worker| watched.world.is_ready(worker)) {
+            watched.after(1);
+        }
+        watched.says("runs again");
+    }
+}
+
+#[test]
+fn a_flapping_dependency_is_one_problem_from_its_first_return_on() {
+    // The last one never spends a budget.
+    for (root, keys, period) in [
+        ("edition = 3", "", 100),
+        ("edition = 4", "", 400),
+        ("edition = 4", "intensity = 'unlimited'", 100),
+    ] {
+        let mut watched = Watched::with(root, &[("web", &format!("count = 2\n{keys}"))]);
+        let mut beginnings = Vec::new();
+        for second in (0..period * 3).step_by(5) {
+            if second % period < 30 {
+                watched.outage(&WEB, 5, "connection refused");
+            } else {
+                watched.world.advance(Duration::from_secs(5));
+            }
+            let list = watched.list();
+            if second == 20 || second > period + 10 {
+                let ids = Vec::from_iter(list.iter().map(|one| (&*one.id, one.severity.as_str())));
+                assert_eq!(ids, [("workers:/t/web", "critical")], "{root} {keys} at {second} s");
+                beginnings.push(list[0].since);
+            }
+        }
+        beginnings.dedup();
+        assert_eq!(beginnings.len(), 1, "{root} {keys}");
+        if period == 400 {
+            watched.says("/t/web fails from time to time, but not now");
+        }
+        assert_eq!(watched.after(period * 2), "", "{root} {keys}");
+    }
+}
+
+#[test]
+fn a_repair_or_half_an_hour_separates_two_failures() {
+    let separations: [fn(&mut Watched); 2] = [
+        |watched| watched.world.restart("/t"),
+        |watched| _ = watched.after(1_800),
+    ];
+    for separate in separations {
+        let mut watched = Watched::with("edition = 3", &[("a", "")]);
+        for _ in 0..2 {
+            watched.world.crash_times("/t/a", 6);
+            assert_eq!([watched.after(30), watched.after(50)], ["failed /t/a", ""]);
+            separate(&mut watched);
+            watched.list();
+        }
+    }
+}
+
+#[test]
+fn a_lost_node_names_the_pool_that_waits_for_its_database() {
+    for stay in ["", "on_disconnect = 'keep'"] {
+        let db = format!("place.require = ['ssd=yes']\n{stay}");
+        let web = "count = 2\nafter = 'db'\nplace.node = 'n1'";
+        let mut watched = Watched::new(&[("db", &db), ("web", web)]);
+        watched.world.sim.lose(&"n2".parse().unwrap(), EndProof::Lease).unwrap();
+        watched.crash_ready(&WEB, "no database");
+        for seconds in [5, 3_600] {
+            assert_eq!(watched.after(seconds), "node_down n2");
+            watched.says(
+                ": it was silent beyond its lease; no other node runs 1 child of it (/t/db); /t/web is down too.",
+            );
+            assert_eq!(watched.list()[0].affects, ["n2", "/t/db", "/t/web"]);
+        }
+        watched.world.rejoin("n2");
+        assert_eq!(watched.after(5), "node_lost n2");
+        let text = watched.text();
+        assert!(!text.contains('·') && !text.contains("its node says"), "{text}");
+    }
+}
+
+#[test]
+fn a_pool_without_a_ready_worker_is_critical() {
+    for count in ["count = 1", "count = 2"] {
+        let mut watched = Watched::new(&[("web", &format!("{count}\nplace.require = ['gpu=yes']"))]);
+        watched.says("critical: /t/web");
+    }
+}
+
+#[test]
+fn a_worker_that_fails_beside_a_healthy_sibling_names_its_node() {
+    let mut watched = Watched::with("edition = 3", &[("web", "count = 2")]);
+    watched.after(60);
+    let [broken, good] = WEB.map(|worker| watched.world.node_of(worker).unwrap());
+    watched.world.crash_times(WEB[0], 6);
+    watched.says(&format!("repeatedly on {broken}, while /t/web/1 was healthy on {good}"));
+}
+
+#[test]
+fn a_missed_ready_within_names_that_key() {
+    let mut watched = Watched::new(&[("a", "")]);
+    watched.world.exit(
+        "/t/a",
+        ExitHow::Unready(Duration::from_secs(120)),
+        Some("Connection refused"),
+    );
+    watched.says("raise `ready.within`");
+}
+
+#[test]
+fn a_child_that_keeps_exiting_with_0_is_not_called_failing() {
+    let mut watched = Watched::new(&[("a", "")]);
+    for _ in 0..4 {
+        watched.after(20);
+        watched.world.crash("/t/a", 0);
+    }
+    watched.says("warning: /t/a keeps ending without an error");
+}
+
+#[test]
+fn a_halted_revert_advises_no_further_revert_and_its_advice_works() {
+    let spec = |cwd| {
+        let keys = format!("count = 2\ncwd = '{cwd}'\nupdate.healthy_for = '1s'");
+        written("edition = 3\nname = 't'", &[("web", &keys)])
+    };
+    let mut watched = Watched::with("edition = 3", &[("web", "count = 2")]);
+    for cwd in ["a", "b"] {
+        watched.world.apply(&spec(cwd));
+        watched.after(120);
+    }
+    let revert = Change::Revert {
+        tree: "t".parse().unwrap(),
+        to: None,
+        leftover: Leftover::Refuse,
+    };
+    watched.world.change(revert).unwrap();
+    watched.world.settle();
+    watched.outage(&WEB[..1], 10, "connection refused");
+    let root = "/t".parse().unwrap();
+    let list = watched.list();
+    assert_eq!(list[0].title, "The revert of /t/web has halted");
+    let cluster = &watched.world.sim.cluster;
+    let explained = report::explain(cluster, &root).unwrap().update.unwrap();
+    let of_wait = report::settled(cluster, &root).unwrap().stuck.unwrap();
+    for text in [&list[0].action, &explained, &of_wait] {
+        assert!(
+            !text.contains("pando revert") && text.contains("`pando spec t`"),
+            "{text}"
+        );
+    }
+    let printed = report::kept_spec(cluster, &root.tree(), None).unwrap();
+    watched.world.apply(&printed);
+    assert_eq!(watched.after(180), "");
 }

@@ -85,7 +85,7 @@ impl<'w> FailedWait<'w> {
 
     /// What to do about a deploy that has failed.
     async fn cure(&self) -> Result<Option<String>, Failure> {
-        const AGAIN: &str = "correct the program or the spec, and run `pando apply` again";
+        const AGAIN: &str = "if the program or the spec is at fault, correct it and run `pando apply`";
         let Some(fingerprint) = self.fingerprint else {
             return Ok(None);
         };

@@ -12,15 +12,18 @@ mod children;
 mod crashes;
 mod downtimes;
 mod facts;
+mod failing_nodes;
 mod jobs;
 mod kind;
 pub mod letter_errors;
+mod lost_nodes;
 pub(crate) mod mail_troubles;
 mod mailboxes;
 mod memory;
 mod nodes;
 mod pools;
 mod ports;
+mod relapses;
 mod repairs;
 mod schedules;
 pub(crate) mod silent_voters;
@@ -65,7 +68,13 @@ fn find(
     listed.extend(schedules::ahead_of_the_clock(facts));
     listed.extend(nodes::of_nodes(facts, &of_trees.stranded));
     listed.extend(of_trees.listed);
-    affected::name_all(facts.cluster, &mut listed, &of_trees.stranded, &of_trees.covered);
+    affected::name_all(
+        facts.cluster,
+        &mut listed,
+        &of_trees.stranded,
+        &of_trees.behind_nodes,
+        &of_trees.covered,
+    );
     let of_services = nodes::of_services(facts, &of_trees.stranded);
     let mut health = of_trees.health;
     for (service, problem) in &of_services {

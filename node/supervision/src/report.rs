@@ -22,7 +22,7 @@ pub use avoided::avoided_nodes;
 pub use deploys::{deployment, kept_spec};
 pub use explain::explain;
 pub use jobs::{has_job_failed, jobs, overdue};
-pub use policies::kept_specs;
+pub use policies::{advice_after_halt, kept_specs};
 pub use ports::{SharedPort, shared_ports};
 pub use unproven::{MissingProof, missing_proof};
 pub use views::*;

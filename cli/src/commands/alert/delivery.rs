@@ -53,7 +53,7 @@ impl Outbox {
                 let action = one_line(&problem.action);
                 format!("[{cluster}] {severity}: {}. To do: {action}", problem.summary())
             }
-            NoticeState::Ended => format!("[{cluster}] ended: {}", problem.summary()),
+            NoticeState::Ended => format!("[{cluster}] ended: {}", one_line(&problem.cause)),
         };
         stderr::eprint_message(&text);
         let mut waiting = self.waiting.borrow_mut();

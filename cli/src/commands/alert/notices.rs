@@ -7,6 +7,8 @@ use pando_protocol::problem::{NO_LEADER, Problem, TOO_MANY};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::human;
+
 /// A problem has ended if it was not listed for this long, or for `--after` if that is shorter. A new leader needs some
 /// seconds to notice what the last one knew.
 const ENDED_AFTER: Duration = Duration::from_secs(15);
@@ -113,7 +115,13 @@ impl Announcer {
                     self.after
                 };
                 if watched.announced.is_none() || missing_for >= ended_after {
-                    calls.extend(watched.announced.map(|problem| (NoticeState::Ended, problem)));
+                    let end = wall.saturating_sub(missing_for.as_millis() as u64);
+                    let is_inherited = watched.announced_at.is_none();
+                    calls.extend(
+                        watched
+                            .announced
+                            .map(|problem| (NoticeState::Ended, ended(problem, end, is_inherited))),
+                    );
                     continue;
                 }
             }
@@ -121,6 +129,20 @@ impl Announcer {
         }
         calls
     }
+}
+
+/// The problem for the call about its end. Its cause and its action are past, so only its subject and duration are told.
+/// An inherited problem may have ended at any time before `end`.
+fn ended(mut problem: Problem, end: u64, is_inherited: bool) -> Problem {
+    let Problem {
+        subject, kind, since, ..
+    } = &problem;
+    let lasted = human::duration(Duration::from_millis(end.saturating_sub(*since)));
+    let bound = if is_inherited { "at most " } else { "" };
+    let sentence = format!("{subject} had the problem {kind} for {bound}{lasted}");
+    problem.stderr.clear();
+    problem.affects.clear();
+    problem.because(sentence).advising("")
 }
 
 /// Whether a listed problem affects this subject, or a supervisor above it. An earlier problem of the subject may then
@@ -217,6 +239,20 @@ mod tests {
             (225, "", "Ended failed"),
             (400, "", ""),
         ]);
+    }
+
+    #[test]
+    fn an_end_names_only_its_subject_and_its_duration() {
+        let mut announcer = Announcer::new(MINUTE, None);
+        let start = Instant::now();
+        let mut review = |second, listed| announcer.review(listed, start + Duration::from_secs(second), second * 1_000);
+        let open = problem("failed").because("try 4 starts in 21.9 s").advising("wait");
+        review(60, vec![open.began(Some(0))]);
+        review(90, Vec::new());
+        let (_, end) = review(105, Vec::new()).remove(0);
+        let lasted = human::duration(Duration::from_secs(90));
+        assert_eq!(end.cause, format!("/t/a had the problem failed for {lasted}"));
+        assert_eq!(end.action, "");
     }
 
     #[test]

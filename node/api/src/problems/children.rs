@@ -10,13 +10,14 @@ use pando_protocol::problem::{Problem, Severity};
 use pando_protocol::spec::Shutdown;
 use pando_protocol::view::{State, TreeRow, Verdict};
 use pando_supervision::check::is_held_or_removed;
-use pando_supervision::cluster::{DownReason, Member, ProcessPhase, Run, Stage};
+use pando_supervision::cluster::{DownReason, Downtime, DowntimeStage, Member, ProcessPhase, Run, Stage};
 use pando_supervision::mail::main_line;
 use pando_supervision::{EventKind, report};
 
 use super::ProblemKind;
 use super::crashes::CrashTimes;
 use super::facts::Facts;
+use super::failing_nodes::name_node;
 use super::{jobs, repairs};
 
 /// A run hangs in its start if it has no process after this time.
@@ -133,7 +134,7 @@ impl Child<'_, '_> {
         };
         let last = report::explain(self.facts.cluster, path)?.last;
         let problem = with_ending(problem, last.as_ref().and_then(CauseChain::innermost));
-        Some(problem.began(self.member.history.last().map(|entry| entry.last)))
+        Some(name_node(self.facts, path, problem).began(self.member.history.last().map(|entry| entry.last)))
     }
 
     /// The failed workers of a pool share a problem, so its advice must start them all.
@@ -160,15 +161,36 @@ impl Child<'_, '_> {
             return None;
         }
         let progress = report::recovery::progress(self.facts.cluster, path)?;
+        let runs_again =
+            downtime.stage == DowntimeStage::Try && self.facts.cluster.healthy_run(&downtime.culprit).is_some();
+        let (phrase, action) = match runs_again {
+            true => ("has failed, and runs again", "nothing, if this try lasts"),
+            false => (
+                "has failed",
+                "Pando keeps trying it, so fix the cause unless that passes by itself",
+            ),
+        };
         let problem = self
-            .problem(ProblemKind::Failed, Critical, "has failed")
-            .advising(format!(
-                "it recovers by itself once the cause is gone; `pando explain {path}` tells more"
-            ))
+            .problem(ProblemKind::Failed, Critical, phrase)
+            .advising(format!("{action}; `pando explain {path}` tells more"))
             .began(Some(downtime.since));
-        let mut problem = with_ending(problem, downtime.first_cause.innermost());
+        let mut problem = with_ending(problem, self.newest_failure(downtime).innermost());
         problem.cause += &format!("; {progress}");
-        Some(problem)
+        Some(name_node(self.facts, path, problem))
+    }
+
+    /// The cause may have changed since the downtime began.
+    fn newest_failure<'d>(&'d self, downtime: &'d Downtime) -> &'d CauseChain {
+        let history = self
+            .facts
+            .cluster
+            .member(&downtime.culprit)
+            .map(|culprit| &culprit.history);
+        let is_failure = |cause: &Cause| cause.class.is_failure();
+        let mut newest_first = history.into_iter().flatten().rev();
+        newest_first
+            .find(|entry| entry.charged || entry.cause.innermost().is_some_and(is_failure))
+            .map_or(&downtime.first_cause, |entry| &entry.cause)
     }
 
     fn suspected(&self) -> Option<Problem> {
@@ -230,12 +252,26 @@ impl Child<'_, '_> {
 
     fn crashing(&self, crashes: &mut CrashTimes) -> Option<Problem> {
         let series = crashes.series(self.facts, self.row, self.member)?;
-        let problem = match series.is_loop {
-            true => self.problem(ProblemKind::Crashing, Critical, "keeps failing"),
-            false => self.problem(ProblemKind::Restarted, Warning, "was restarted"),
+        let read = format!("read `pando history {0}` and `pando logs {0}`", self.path);
+        let problem = match (series.is_loop, series.are_normal_exits) {
+            (true, true) => self
+                .problem(ProblemKind::Restarted, Warning, "keeps ending without an error")
+                .advising(
+                    "a permanent child should keep running: for periodic work use the key `cron`, and for work that \
+                     ends write restart = \"transient\"",
+                ),
+            (true, false) => self
+                .problem(ProblemKind::Crashing, Critical, "keeps failing")
+                .advising(read),
+            (false, _) => self
+                .problem(ProblemKind::Restarted, Warning, "was restarted")
+                .advising(read),
         };
-        let problem = problem.advising(format!("read `pando history {0}` and `pando logs {0}`", self.path));
-        Some(with_ending(problem, series.cause).began(Some(series.since)))
+        let problem = with_ending(problem, series.cause).began(Some(series.since));
+        Some(match ProblemKind::Crashing.is_kind_of(&problem) {
+            true => name_node(self.facts, self.path, problem),
+            false => problem,
+        })
     }
 
     /// A run that waits for a dependency, or takes too long to start.
@@ -289,6 +325,7 @@ impl Child<'_, '_> {
                 || self.facts.downtimes().of_dependency(needed).is_some()
         };
         if self.facts.age(run.since + run.delay) < DEPENDENCY_LIMIT
+            && self.facts.lost_nodes.of_dependent(self.path).is_none()
             && !cluster.dependencies(self.path).iter().any(is_missing)
         {
             return None;
@@ -318,5 +355,13 @@ pub(super) fn with_ending(problem: Problem, ending: Option<&Cause>) -> Problem {
         .map(|line| format!(" ({line})"));
     let mut problem = problem.because(format!("{whose}{message}{}", error.unwrap_or_default()));
     problem.stderr.clone_from(stderr);
+    name_ready_within(problem)
+}
+
+/// If a run was not ready in time, the error of its check hides that it may only be slow. So the action names the key.
+pub(super) fn name_ready_within(mut problem: Problem) -> Problem {
+    if problem.cause.contains("not ready within") {
+        problem.action = format!("if it only starts slowly, raise `ready.within`; {}", problem.action);
+    }
     problem
 }

@@ -17,7 +17,7 @@ use super::repairs::last_repair_of_culprit;
 /// A single crash is a problem for this long. That is less than a minute, so it calls nobody.
 const SINGLE_SHOWN_FOR: Duration = Duration::from_secs(50);
 /// Crashes belong to one loop if at most this time lies between them. The loop ends after twice its longest gap.
-const LONGEST_GAP: Duration = Duration::from_secs(30 * 60);
+pub(super) const LONGEST_GAP: Duration = Duration::from_secs(30 * 60);
 /// The number of the newest crashes from which the gaps are taken.
 const TIMES_KEPT: usize = 4;
 
@@ -29,6 +29,8 @@ pub(super) struct CrashTimes(BTreeMap<Path, BTreeSet<u64>>);
 pub(super) struct CrashSeries<'a> {
     pub since: u64,
     pub is_loop: bool,
+    /// Whether all of them are normal exits, which a permanent child pays for like crashes.
+    pub are_normal_exits: bool,
     pub cause: Option<&'a Cause>,
 }
 
@@ -82,6 +84,7 @@ impl CrashTimes {
         lasts.then(|| CrashSeries {
             since,
             is_loop: !gap.is_zero(),
+            are_normal_exits: crashes.iter().all(|entry| class(entry) == Some(CauseClass::Normal)),
             cause: newest.cause.innermost(),
         })
     }

@@ -59,6 +59,11 @@ impl<'a> Downtimes<'a> {
         }
     }
 
+    /// Whether this member or one of its children is in a downtime.
+    pub fn includes(&self, path: &Path) -> bool {
+        self.cluster.downtime(path).is_some() || self.children_down.contains_key(path)
+    }
+
     /// The supervisor or dependency whose downtime causes this problem of a member or mailbox.
     pub fn cause_of(&self, path: &Path, problem: &Problem) -> Option<Path> {
         let cluster = self.cluster;

@@ -9,6 +9,8 @@ use pando_protocol::trouble::Trouble;
 use pando_supervision::{Cluster, Event, EventKind};
 
 use super::downtimes::Downtimes;
+use super::failing_nodes::HealthyWorkers;
+use super::lost_nodes::LostNodes;
 
 /// What one voter knows at one moment.
 pub struct Observations<'a> {
@@ -34,6 +36,8 @@ pub(super) struct Facts<'a> {
     pub last_panic: Option<u64>,
     /// The cluster time at which this voter first saw each run stopping.
     pub stopping_since: BTreeMap<Incarnation, Duration>,
+    pub lost_nodes: LostNodes<'a>,
+    pub healthy_workers: HealthyWorkers,
     downtimes: OnceCell<Downtimes<'a>>,
     fresh_starts: OnceCell<BTreeMap<&'a Path, u64>>,
     newest: OnceCell<BTreeMap<&'a str, BTreeMap<EventKind, &'a Event>>>,
@@ -58,6 +62,8 @@ impl<'a> Facts<'a> {
             cluster,
             last_panic,
             stopping_since,
+            lost_nodes: LostNodes::of(cluster),
+            healthy_workers: HealthyWorkers::default(),
             fresh_starts: OnceCell::new(),
             newest: OnceCell::new(),
             downtimes: OnceCell::new(),

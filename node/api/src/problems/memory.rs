@@ -4,38 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use pando_node_consensus::troubles::TroubleKind;
 use pando_protocol::health::{HealthCoverage, HealthReport};
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::problem::{NO_LEADER, Problem};
-use pando_supervision::check::is_held_or_removed;
 use tokio::time::Instant;
 
-use super::ProblemKind;
 use super::crashes::CrashTimes;
 use super::facts::{Facts, Observations};
 use super::pools::SharedPools;
-use super::repairs::last_repair_of_workers;
+use super::relapses::Relapses;
 
-/// The signs of these problems may pause, although the cause lasts. If one returns within [`RELAPSE_WITHIN`], it is the
-/// same problem, and ends only after that time without a sign.
-const WAVERING: [ProblemKind; 14] = [
-    ProblemKind::Trouble(TroubleKind::LeaseLate),
-    ProblemKind::Trouble(TroubleKind::SlowDisk),
-    ProblemKind::Trouble(TroubleKind::DiskFull),
-    ProblemKind::Trouble(TroubleKind::LogStalled),
-    ProblemKind::Trouble(TroubleKind::VoterBehind),
-    ProblemKind::Trouble(TroubleKind::BrokenLink),
-    ProblemKind::Trouble(TroubleKind::TcpBlocked),
-    ProblemKind::Trouble(TroubleKind::ServiceFull),
-    ProblemKind::Trouble(TroubleKind::ServiceUnreachable),
-    ProblemKind::Trouble(TroubleKind::ChildDiskFull),
-    ProblemKind::Unhealthy,
-    ProblemKind::MessagesFailing,
-    ProblemKind::MailboxFull,
-    ProblemKind::Backlog,
-];
-const RELAPSE_WITHIN: Duration = Duration::from_secs(60);
 /// With more members than this, a list serves further callers for [`SHARED_FACTOR`] times as long as it took to make.
 const MANY_MEMBERS: usize = 500;
 const SHARED_FACTOR: u32 = 20;
@@ -77,7 +55,9 @@ struct Review {
 
 #[derive(Debug, Default)]
 struct Past {
-    problems: BTreeMap<String, Sighting>,
+    /// When each problem of the last list began, by its id.
+    beginnings: BTreeMap<String, u64>,
+    relapses: Relapses,
     crashes: CrashTimes,
     pools: SharedPools,
     stopping_since: BTreeMap<Incarnation, Duration>,
@@ -85,16 +65,12 @@ struct Past {
     last_panic: Option<u64>,
 }
 
-#[derive(Debug)]
-struct Sighting {
-    problem: Problem,
-    /// The cluster time of the last sign.
-    at: Duration,
-    /// The same time by the wall clock.
-    wall: u64,
-    is_listed: bool,
-    has_paused: bool,
-    has_relapsed: bool,
+impl ProblemList {
+    /// The listed problems, and then all others of members.
+    pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Problem> {
+        let covered = self.covered.iter_mut().map(|(_, problem)| problem);
+        self.listed.iter_mut().chain(&mut self.hidden).chain(covered)
+    }
 }
 
 impl ProblemMemory {
@@ -145,66 +121,20 @@ impl Review {
 impl Past {
     /// Gives each problem its beginning, and adds those whose signs only pause.
     fn complete(&mut self, list: &mut ProblemList, facts: &Facts<'_>) {
-        let mut before = std::mem::take(&mut self.problems);
-        before.retain(|_, known| !known.has_paused || facts.age(known.at) < RELAPSE_WITHIN);
-        let covered = list.covered.iter_mut().map(|(_, problem)| problem);
-        let listed = list.listed.len();
-        for (index, problem) in list
-            .listed
-            .iter_mut()
-            .chain(&mut list.hidden)
-            .chain(covered)
-            .enumerate()
-        {
-            let known = before.remove(&problem.id);
+        for problem in list.all_mut() {
             let own = if problem.since == 0 {
                 facts.seen.wall
             } else {
                 problem.since
             };
-            problem.since = known.as_ref().map_or(own, |known| known.problem.since);
+            problem.since = self.beginnings.get(&problem.id).copied().unwrap_or(own);
             shorten(problem);
-            let has_relapsed = known.is_some_and(|known| known.has_paused || known.has_relapsed);
-            let sighting = Sighting {
-                problem: problem.clone(),
-                at: facts.cluster.head.now,
-                wall: facts.seen.wall,
-                is_listed: index < listed,
-                has_paused: false,
-                has_relapsed,
-            };
-            self.problems.insert(problem.id.clone(), sighting);
         }
-        for (id, known) in before {
-            if WAVERING.iter().any(|kind| kind.is_kind_of(&known.problem))
-                && !known.is_ended_by_operator(facts)
-                && facts.age(known.at) < RELAPSE_WITHIN
-            {
-                if known.has_relapsed {
-                    list.health.add(&known.problem);
-                }
-                if known.has_relapsed && known.is_listed {
-                    list.listed.push(known.problem.clone());
-                }
-                self.problems.insert(
-                    id,
-                    Sighting {
-                        has_paused: true,
-                        ..known
-                    },
-                );
-            }
-        }
-    }
-}
-
-impl Sighting {
-    /// Whether the member was stopped, or repaired after the last sign.
-    fn is_ended_by_operator(&self, facts: &Facts<'_>) -> bool {
-        let Some(path) = self.problem.path() else {
-            return false;
-        };
-        is_held_or_removed(facts.cluster, &path) || last_repair_of_workers(facts, &path) >= Some(self.wall)
+        self.relapses.complete(list, facts);
+        self.beginnings = list
+            .all_mut()
+            .map(|problem| (problem.id.clone(), problem.since))
+            .collect();
     }
 }
 

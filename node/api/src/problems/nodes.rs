@@ -25,6 +25,7 @@ const EXPLAINED_WITHIN: Duration = Duration::from_secs(30);
 const PANIC_SHOWN_FOR: Duration = Duration::from_secs(3_600);
 /// The problem of a lost node names this many of its children.
 const NAMED: usize = 5;
+const NO_SESSION: &str = "it has no session with the leader";
 /// A certificate is a critical problem in its last week. That change makes a second call.
 const EXPIRY_CRITICAL_MS: u64 = 7 * 86_400_000;
 
@@ -204,10 +205,7 @@ fn voters<'a>(facts: &Facts<'a>) -> impl Iterator<Item = &'a NodeName> {
 fn down(facts: &Facts<'_>, name: &NodeName, state: NodeState, stranded: &[Path]) -> Problem {
     let events = [EventKind::NodeLost, EventKind::NodeLeft].map(|kind| facts.last_event(kind, name.as_str()));
     let event = events.into_iter().flatten().max_by_key(|event| event.number);
-    let mut cause = event.map_or_else(
-        || "it has no session with the leader".into(),
-        |event| event.sentence().into_owned(),
-    );
+    let mut cause = event.map_or_else(|| NO_SESSION.into(), how_it_ended);
     if !stranded.is_empty() {
         let named = Vec::from_iter(stranded.iter().take(NAMED).map(Path::as_str)).join(", ");
         cause += &format!(
@@ -254,6 +252,28 @@ fn down(facts: &Facts<'_>, name: &NodeName, state: NodeState, stranded: &[Path])
         .began(event.map(|event| event.wall))
 }
 
+/// Says how a node was lost or has left. The stored text of the event also lists what ran there at that time, and speaks
+/// of its session, so only its reason is used.
+fn how_it_ended(event: &Event) -> String {
+    let text = event.sentence();
+    let Some((_, rest)) = text.split_once(" lost: ") else {
+        return if text.ends_with(" left") {
+            "it has shut down"
+        } else {
+            NO_SESSION
+        }
+        .into();
+    };
+    match rest.split_once(" · ").map_or(rest, |(reason, _)| reason) {
+        "its node says that this is gone" | "its processes are proven gone" => {
+            "its children did not survive its absence or restart".into()
+        }
+        reason if reason.starts_with("silent ") => format!("it was {reason}"),
+        reason if reason.starts_with("process ") => format!("its {reason}"),
+        reason => reason.into(),
+    }
+}
+
 /// A node that is back stays a problem while placement avoids it for its loss. A flapping node thus has one problem.
 fn lost_lately(facts: &Facts<'_>, name: &NodeName) -> Option<Problem> {
     let now = facts.cluster.head.now;
@@ -272,7 +292,7 @@ fn lost_lately(facts: &Facts<'_>, name: &NodeName) -> Option<Problem> {
     Some(
         ProblemKind::NodeLost.at(name, Warning, title)
             .in_family("node")
-            .because(event.map_or(penalty.setbacks.why.as_str().into(), Event::sentence))
+            .because(event.map_or_else(|| penalty.setbacks.why.clone(), how_it_ended))
             .advising(format!(
                 "its log says why; children prefer other nodes for now, and this ends in {left}, or with `pando node undrain {name}`"
             ))

@@ -1,9 +1,10 @@
 //! Merges the problems of the workers of a pool, so that one cause makes one call.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use pando_protocol::ids::Path;
-use pando_protocol::problem::Problem;
+use pando_protocol::problem::{Problem, Severity};
 use pando_supervision::Cluster;
 
 use super::ProblemKind;
@@ -40,17 +41,22 @@ pub(super) fn id_of(pool: &Path) -> String {
 #[derive(Default)]
 pub(super) struct TroubledWorkers {
     worst: Option<Problem>,
+    /// When the last run of the worker with that problem ended.
+    last_end: Option<u64>,
     count: u64,
     /// The pool, if none of its workers is ready.
     dead_pool: Option<Path>,
 }
 
 impl TroubledWorkers {
-    pub fn add(&mut self, problem: Problem) {
+    /// Of two equally bad problems, that of the worker whose run ended last has the newer cause.
+    pub fn add(&mut self, problem: Problem, last_end: Option<u64>) {
         // A failure comes first, so that the kind stays the same until all workers have recovered.
         let rank = |problem: &Problem| (problem.severity, !ProblemKind::Failed.is_kind_of(problem));
         self.count += 1;
-        if self.worst.as_ref().is_none_or(|worst| rank(&problem) < rank(worst)) {
+        let is_worse = |worst| (rank(&problem), Reverse(last_end)) < (rank(worst), Reverse(self.last_end));
+        if self.worst.as_ref().is_none_or(is_worse) {
+            self.last_end = last_end;
             self.worst = Some(problem);
         }
     }
@@ -70,10 +76,12 @@ impl TroubledWorkers {
             worst.title += &format!(" ({} workers have a problem)", self.count);
         }
         if let Some(pool) = self.dead_pool
-            && self.count > 1
             && SHARED_KINDS.iter().any(|kind| kind.is_kind_of(&worst))
         {
-            worst.title = format!("{pool} is down: {}", worst.title);
+            worst.severity = Severity::Critical;
+            if self.count > 1 {
+                worst.title = format!("{pool} is down: {}", worst.title);
+            }
         }
         Some(worst)
     }

@@ -6,7 +6,7 @@ use pando_protocol::health::{HealthCoverage, HealthReport};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::problem::Problem;
 use pando_protocol::problem::Severity::{Critical, Warning};
-use pando_protocol::view::{Kind, State, TreeRow};
+use pando_protocol::view::Kind;
 use pando_supervision::{EventKind, mail, report};
 
 use super::ProblemKind;
@@ -26,6 +26,8 @@ pub(super) struct TreeProblems {
     pub covered: Vec<(Path, Problem)>,
     /// The children whose problems each lost node hides.
     pub stranded: BTreeMap<NodeName, Vec<Path>>,
+    /// The same for the children that wait for one of those.
+    pub behind_nodes: BTreeMap<NodeName, Vec<Path>>,
     pub health: HealthReport,
     counts: [usize; 2],
 }
@@ -58,9 +60,14 @@ pub(super) fn find(
                 continue;
             };
             found.health.add_at(row.path.clone(), problem.severity, &problem.kind);
+            let last_end = cluster.member(&row.path).and_then(|member| member.history.last());
+            let last_end = last_end.map(|entry| entry.last);
             let mailbox = cluster.process(&row.path).and_then(|_| cluster.mailbox_of(&row.path));
-            if let Some(node) = lost_node_of(facts, &row) {
+            if let Some(node) = facts.lost_nodes.of_member(&row.path) {
                 found.stranded.entry(node.clone()).or_default().push(row.path);
+                found.hidden.push(problem);
+            } else if let Some(node) = facts.lost_nodes.of_dependent(&row.path) {
+                found.behind_nodes.entry(node.clone()).or_default().push(row.path);
                 found.hidden.push(problem);
             } else if let Some(by) = facts.downtimes().cause_of(&row.path, &problem) {
                 found.covered.push((by, problem));
@@ -68,9 +75,9 @@ pub(super) fn find(
                 if mailbox != row.path {
                     found.covered.push((mailbox.clone(), problem.clone()));
                 }
-                workers.entry(mailbox).or_default().add(problem);
+                workers.entry(mailbox).or_default().add(problem, last_end);
             } else if let Some(pool) = pool_for(cluster, &row.path, &problem) {
-                pools.entry(pool.clone()).or_default().add(problem.clone());
+                pools.entry(pool.clone()).or_default().add(problem.clone(), last_end);
                 of_workers.push((pool, problem));
             } else {
                 found.list(problem);
@@ -141,36 +148,17 @@ impl TreeProblems {
     }
 }
 
-/// The node that is down, and that a child has last run on and now waits for.
-fn lost_node_of<'a>(facts: &Facts<'a>, row: &TreeRow) -> Option<&'a NodeName> {
-    let cluster = facts.cluster;
-    let last_node = |path: &Path| cluster.member(path)?.last_cause()?.innermost()?.node.as_ref();
-    let is_down = |name: &&NodeName| {
-        cluster
-            .nodes
-            .get(*name)
-            .is_some_and(|node| node.current.is_none() && !node.sessions.values().any(|session| session.leaving))
-    };
-    match row.state {
-        State::Unreachable => cluster.run(&row.path).map(|run| &run.node).filter(is_down),
-        _ if cluster.pending_at(&row.path)?.waits_for.is_some() => {
-            cluster.walk(&row.path).iter().filter_map(last_node).find(is_down)
-        }
-        _ => None,
-    }
-}
-
 fn of_updates(facts: &Facts<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     for (path, rollout) in facts.cluster.rollouts.scopes() {
         let Some(why) = &rollout.halted else { continue };
-        found.push(
-            ProblemKind::UpdateHalted
-                .at(path, Critical, format!("The update of {path} has halted"))
-                .because(why)
-                .advising(format!("run `pando revert {}`, or apply a corrected spec", path.tree()))
-                .began(facts.time_of(EventKind::UpdateHalted, path)),
-        );
+        let what = if rollout.is_revert { "revert" } else { "update" };
+        let problem = ProblemKind::UpdateHalted
+            .at(path, Critical, format!("The {what} of {path} has halted"))
+            .because(why)
+            .advising(report::advice_after_halt(facts.cluster, path).unwrap_or_default())
+            .began(facts.time_of(EventKind::UpdateHalted, path));
+        found.push(children::name_ready_within(problem));
     }
     for kept in facts.cluster.spec_history.values().flatten() {
         let Some(why) = &kept.restored_because else { continue };
@@ -183,7 +171,7 @@ fn of_updates(facts: &Facts<'_>) -> Vec<Problem> {
                     format!("The update of {root} has failed, and was reverted"),
                 )
                 .because(why)
-                .advising("apply a corrected spec, or the previous one")
+                .advising("apply a corrected spec, or the same one again if an outage was the cause; to give it up, apply the previous one")
                 .began(facts.time_of(EventKind::TreeReverted, &root)),
         );
     }

@@ -130,7 +130,9 @@ fn button(cluster: &Cluster, kind: ProblemKind, path: Path) -> Option<PageAction
         ProblemKind::JobFailed | ProblemKind::JobMissed if cluster.run(&path).is_none() => {
             PageAction::Job(path, JobAction::Run)
         }
-        ProblemKind::UpdateHalted => PageAction::Revert(Path::root(&path.tree())),
+        ProblemKind::UpdateHalted if !cluster.rollouts.scopes().get(&path)?.is_revert => {
+            PageAction::Revert(Path::root(&path.tree()))
+        }
         ProblemKind::DeadLetters if cluster.mailbox(&path)?.closed.is_some() => PageAction::PurgeDead(path),
         ProblemKind::DeadLetters | ProblemKind::KeysHeld => PageAction::Redrive(path),
         _ => return None,

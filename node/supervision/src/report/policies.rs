@@ -98,7 +98,7 @@ fn updates_of<'c>(cluster: &'c Cluster, path: &'c Path) -> impl Iterator<Item = 
 
 /// What `explain` adds about the updates at or below a member.
 pub(super) fn update_story(cluster: &Cluster, path: &Path) -> Option<String> {
-    let Some((scope, rollout)) = updates_of(cluster, path).min_by_key(|(_, rollout)| rollout.halted.is_none()) else {
+    let Some((scope, _)) = updates_of(cluster, path).min_by_key(|(_, rollout)| rollout.halted.is_none()) else {
         if path.depth() != 1 {
             return None;
         }
@@ -110,17 +110,24 @@ pub(super) fn update_story(cluster: &Cluster, path: &Path) -> Option<String> {
         Some(ReplacementStage::OnProbation { .. } | ReplacementStage::Passed) => "this process has the new version; ",
         None => "",
     };
-    let advice = rollout.halted.as_ref().map(|_| {
-        format!(
-            "; `pando revert {}` restores the previous spec, and `pando apply` tries again",
-            path.tree()
-        )
-    });
+    let advice = advice_after_halt(cluster, scope).map(|advice| format!("; {advice}"));
     Some(format!(
         "{version}{scope}: {}{}",
         update_progress(cluster, scope)?,
         advice.unwrap_or_default()
     ))
+}
+
+/// What ends the halted update of `scope`. A further revert would go back to a still older spec, so a revert advises none.
+pub fn advice_after_halt(cluster: &Cluster, scope: &Path) -> Option<String> {
+    let rollout = cluster.rollouts.scopes().get(scope)?;
+    rollout.halted.as_ref()?;
+    let tree = scope.tree();
+    Some(if rollout.is_revert {
+        format!("once the cause is gone, `pando apply` with the output of `pando spec {tree}` tries again")
+    } else {
+        format!("`pando revert {tree}` restores the previous spec, and `pando apply` tries again")
+    })
 }
 
 /// Describes why a run with dependencies has not started yet, for example because a dependency is not ready.
@@ -209,21 +216,29 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
                 "{at} is quarantined, because it takes its nodes down: fix it, and run `pando start {at}`"
             ))
         };
-        let stranded =
-            || {
-                rows.iter().filter(|row| row.state == State::Waiting).find_map(|row| {
-                let missing = cluster.missing_dependency(&row.path).filter(|at| !cluster.is_cron_job(at))?;
-                let cause = cluster.member(&missing).filter(|member| has_given_up(member))?.last_cause()?;
+        let stranded = || {
+            rows.iter().filter(|row| row.state == State::Waiting).find_map(|row| {
+                let missing = cluster
+                    .missing_dependency(&row.path)
+                    .filter(|at| !cluster.is_cron_job(at))?;
+                let cause = cluster
+                    .member(&missing)
+                    .filter(|member| has_given_up(member))?
+                    .last_cause()?;
                 if let Some(next) = next_try(cluster, &missing) {
-                    return Some(format!("{} waits for {missing}, which has failed: {cause}; {next}", row.path));
+                    return Some(format!(
+                        "{} waits for {missing}, which has failed: {cause}; {next}",
+                        row.path
+                    ));
                 }
                 Some(format!(
-                    "{} waits for {missing}, which has failed and stays down: {cause}; `pando start {missing}` or a \
+                    "{} waits for {missing}, which has failed and stays down: {cause}; `pando {} {missing}` or a \
                      corrected spec starts it again",
-                    row.path
+                    row.path,
+                    verb_to_start(cluster, &missing)
                 ))
             })
-            };
+        };
         settled.stuck = settled.stuck.take().or_else(convicted).or_else(stranded);
     }
 }
@@ -236,8 +251,13 @@ fn failed_for_good(cluster: &Cluster, at: &Path) -> Option<String> {
     if let Some(next) = next_try(cluster, at) {
         return Some(format!("{at} has failed: {cause}; {next}"));
     }
-    let verb = if cluster.is_job(at) { "job run" } else { "start" };
+    let verb = verb_to_start(cluster, at);
     Some(format!(
         "{at} has failed and stays down: {cause}; `pando {verb} {at}` or a corrected spec starts it again"
     ))
+}
+
+/// The subcommand that starts a failed member again.
+fn verb_to_start(cluster: &Cluster, at: &Path) -> &'static str {
+    if cluster.is_job(at) { "job run" } else { "start" }
 }
