@@ -231,15 +231,15 @@ async fn a_worker_that_closes_its_socket_is_reported_with_its_started_messages()
         panic!("not closed")
     };
     assert_eq!(
-            remains,
-            Remains {
-                started: vec![1],
-                blamed: vec![1],
-                unstarted: vec![],
-                refused: None
-    hang: None,
-            }
-        );
+        remains,
+        Remains {
+            started: vec![1],
+            blamed: vec![1],
+            unstarted: vec![],
+            refused: None,
+            hang: None,
+        }
+    );
 }
 
 #[tokio::test]

@@ -125,15 +125,15 @@ fn a_worker_that_reports_its_starts_gets_all_messages_and_only_started_ones_are_
     scene.of("started", 3);
     assert_eq!(scene.of("done", 2).settlements, [done(2)]);
     assert_eq!(
-            scene.state.remains(),
-            Remains {
-                started: vec![3],
-                blamed: vec![],
-                unstarted: vec![1, 4],
-                refused: None
-    hang: None,
-            }
-        );
+        scene.state.remains(),
+        Remains {
+            started: vec![3],
+            blamed: vec![],
+            unstarted: vec![1, 4],
+            refused: None,
+            hang: None,
+        }
+    );
 }
 
 #[test]
@@ -399,30 +399,30 @@ fn a_started_message_without_progress_is_hung_and_no_other_is_blamed() {
     assert_eq!(scene.after(Duration::from_secs(1)), Some(hung));
     assert_eq!(scene.after(LIMIT), None, "said once");
     assert_eq!(
-            scene.state.remains(),
-            Remains {
-                started: vec![1, 2],
-                blamed: vec![1],
-                unstarted: vec![],
-                refused: None
-    hang: None,
-            }
-        );
+        scene.state.remains(),
+        Remains {
+            started: vec![1, 2],
+            blamed: vec![1],
+            unstarted: vec![],
+            refused: None,
+            hang: None,
+        }
+    );
     assert_eq!(
         scene.of("done", 1).settlements,
         [done(1)],
         "what it settles before its end counts"
     );
     assert_eq!(
-            scene.state.remains(),
-            Remains {
-                started: vec![2],
-                blamed: vec![],
-                unstarted: vec![],
-                refused: None
-    hang: None,
-            }
-        );
+        scene.state.remains(),
+        Remains {
+            started: vec![2],
+            blamed: vec![],
+            unstarted: vec![],
+            refused: None,
+            hang: None,
+        }
+    );
 }
 
 #[test]
@@ -529,15 +529,15 @@ fn a_worker_that_closes_its_socket_and_lives_on_is_killed_and_its_started_messag
     assert_eq!(scene.after(CLOSED_TIMEOUT / 2), None, "its death may be on its way");
     assert_eq!(scene.after(CLOSED_TIMEOUT / 2), Some(KillReason::Closed));
     assert_eq!(
-            scene.state.remains(),
-            Remains {
-                started: vec![1],
-                blamed: vec![1],
-                unstarted: vec![],
-                refused: None
-    hang: None,
-            }
-        );
+        scene.state.remains(),
+        Remains {
+            started: vec![1],
+            blamed: vec![1],
+            unstarted: vec![],
+            refused: None,
+            hang: None,
+        }
+    );
 }
 
 #[test]
@@ -615,15 +615,15 @@ fn many_invalid_lines_in_a_row_kill_the_worker_and_blame_no_message() {
     let verdict = scene.send("hello").verdict;
     assert_eq!(verdict, Some(KillReason::InvalidLines("this is no JSON object".into())));
     assert_eq!(
-            scene.state.remains(),
-            Remains {
-                started: vec![1],
-                blamed: vec![],
-                unstarted: vec![],
-                refused: None
-    hang: None,
-            }
-        );
+        scene.state.remains(),
+        Remains {
+            started: vec![1],
+            blamed: vec![],
+            unstarted: vec![],
+            refused: None,
+            hang: None,
+        }
+    );
     for _ in 0..100_000 {
         assert_eq!(scene.send("hello"), Outputs::default(), "said once");
     }
