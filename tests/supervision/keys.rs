@@ -402,7 +402,7 @@ fn the_states_in_dead_letters_do_not_grow_beyond_the_limit_of_bytes() {
     let kept: Vec<_> = letters
         .map(|letter| (letter.state.is_some(), letter.why.contains("no room")))
         .collect();
-    assert_eq!(kept, [(true, false), (true, false), (false, true)]);
+    assert_eq!(kept, [(true, false), (false, true), (false, true)]);
 }
 
 #[test]

@@ -149,7 +149,7 @@ fn the_buffered_messages_of_a_worker_that_becomes_slow_go_to_other_workers() {
 }
 
 #[test]
-fn one_broken_worker_among_healthy_peers_empties_nothing() {
+fn one_broken_worker_beside_busy_peers_makes_dead_letters_only_until_it_is_sick() {
     let mut story = Story::new(&["n1"], 3, |mailbox| {
         mailbox.max_attempts = Attempts::Limited(2);
         mailbox.prefetch = 1;
@@ -166,7 +166,8 @@ fn one_broken_worker_among_healthy_peers_empties_nothing() {
             }
         }
     }
-    assert_eq!((story.row().dead, story.row().enqueued), (0, 180));
+    assert_eq!((story.row().dead, story.row().enqueued), (5, 180));
+    assert!(story.row().workers[0].sick);
 }
 
 #[test]

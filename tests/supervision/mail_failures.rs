@@ -16,6 +16,7 @@ mod edition_2;
 mod good_messages;
 mod handlers;
 pub mod new_versions;
+pub mod outages;
 mod recovery;
 mod sick_restarts;
 
@@ -192,13 +193,15 @@ fn failures_of_the_stopping_old_version_do_not_make_the_new_one_sick() {
 }
 
 #[test]
-fn a_last_attempt_waits_for_a_worker_that_is_well() {
-    let mut story = Story::new(&["n1"], 2, |mailbox| mailbox.prefetch = 1);
-    story.send(5);
-    crash_for(&mut story, 20);
-    assert_eq!((story.row().waiting, story.row().charged, story.row().dead), (4, 8, 0));
-    story.all_done();
-    assert_eq!(story.row().done, 5);
+fn a_last_attempt_prefers_an_idle_worker_that_is_well() {
+    let mut story = Story::new(&["n1"], 3, |mailbox| mailbox.max_attempts = Attempts::Limited(3));
+    story.send(1);
+    for worker in 0..2 {
+        assert_eq!(story.holder(1), Some(worker));
+        story.say(1, Word::Failed { error: "no".into() });
+        story.advance(ms(3_000));
+    }
+    assert_eq!(story.holder(1), Some(2));
 }
 
 #[test]

@@ -31,7 +31,7 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 24] = [
+const STORIES: [(&str, Story); 25] = [
     ("fixed_ports", crate::fixed_ports::story),
     ("good_specs", crate::good_specs::story),
     ("avoided_nodes", crate::avoided_nodes::story),
@@ -45,6 +45,7 @@ const STORIES: [(&str, Story); 24] = [
     ("mail", mail),
     ("results", crate::results::story),
     ("failing_workers", crate::mail_failures::new_versions::story),
+    ("mail_outages", crate::mail_failures::outages::story),
     ("schedules", crate::schedules::story),
     ("policies", policies),
     ("recovery", crate::recovery::story),

@@ -221,6 +221,7 @@ fn full_mailbox(deliveries: u32) -> Mailbox {
             },
             held: held.remove(at).unwrap_or_default(),
             has_handled: true,
+            worked_at: Duration::MAX,
         }),
         done: u64::MAX,
         streak: vec![strike; if *at == path(0) { MAX_ATTEMPTS as usize } else { 1 }],

@@ -30,6 +30,7 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
                 "culprits",
                 "again_by_attempts",
                 "prompt",
+                "last_attempts",
                 "expiring",
                 "by_missed",
             ]

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use pando_protocol::golden::Golden;
 use pando_supervision::cluster::StopReason;
-use pando_supervision::mail::{Chore, Doubts, FailureRecord, Faults, Mailbox, Series, Slowed, Worker};
+use pando_supervision::mail::{
+    Chore, CrashRation, Doubts, FailureRecord, Faults, Mailbox, Series, Slowed, State, Worker, WorkerRun,
+};
 
 use super::added::line;
 
@@ -16,6 +18,7 @@ pub fn compare(golden: &mut Golden) {
         retry: Some(7),
         sick_since: Some(Duration::from_secs(300)),
         restarts: 2,
+        failing_since: None,
     };
     let doubts = Doubts {
         failed: 300,
@@ -34,4 +37,19 @@ pub fn compare(golden: &mut Golden) {
     );
     golden.values("Slowed", &[Slowed::Nothing, Slowed::Retries, Slowed::Everything]);
     golden.values("VariantsOfFailingWorkers", &[(StopReason::Sick, Chore::EndDelays)]);
+    let time = Duration::from_secs(300);
+    golden.bytes(
+        "FieldsOfLastAttempts",
+        &[
+            line(1060, |of: FailureRecord| of.crashed_at, Some(time)),
+            line(1061, |of: WorkerRun| of.worked_at, time),
+            line(
+                1062,
+                |of: Mailbox| of.crash_ration,
+                CrashRation { given: 2, next: time },
+            ),
+            line(1063, |of: Series| of.failing_since, Some(time)),
+        ],
+    );
+    golden.values("VariantsOfLastAttempts", &[State::LastAttempt]);
 }

@@ -8,7 +8,8 @@
 //!                 └──────── retry ─────── attempts, sickness ──► dead_letters ──► purging
 //! ```
 //!
-//! The modules `crashes`, `sickness`, `node_losses` and `choice` implement the rule of `docs/failed-messages.md`.
+//! The modules `crashes`, `sickness`, `last_attempts`, `node_losses` and `choice` implement the rule of
+//! `docs/failed-messages.md`.
 //!
 //! The end of a worker's run and the attempts that it costs its messages are recorded by the same log entry. So a node
 //! loss cannot leave a crash recorded but its attempts uncounted.
@@ -30,6 +31,7 @@ mod hangs;
 mod ids;
 mod kept_results;
 mod keys;
+mod last_attempts;
 mod legacy;
 mod mailboxes;
 mod new_versions;

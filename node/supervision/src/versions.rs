@@ -509,6 +509,27 @@ pub const STAY_BEFORE_UPDATE: RuleChange = RuleChange(RULES_9);
 /// Before, the end of that run counted as a crash on the hung messages.
 pub const CHARGE_REPORTED_HANGS: RuleChange = RuleChange(RULES_10);
 
+/// The last attempt after a crash or hang waits for a run that has since become ready or succeeded. Sick workers get
+/// such attempts at growing intervals.
+/// Before, it waited for a well worker like any last attempt, and the interval was always a minute.
+pub const LAST_ATTEMPT_AWAITS_READY_RUN: RuleChange = RuleChange(RULES_10);
+
+/// A worker that has failed leaves a last attempt only to a well worker that is idle.
+/// Before, the attempt also waited for a busy one.
+pub const LAST_ATTEMPT_AWAITS_NO_BUSY_WORKER: RuleChange = RuleChange(RULES_10);
+
+/// Among the retries with the fewest attempts, a slowed worker takes the newest.
+/// Before, it took the oldest.
+pub const NEWEST_RETRY_FIRST: RuleChange = RuleChange(RULES_10);
+
+/// With `recover`, a worker is restarted after five minutes of failures without a success.
+/// Before, only a sick worker was.
+pub const RESTART_FAILING_WORKERS: RuleChange = RuleChange(RULES_10);
+
+/// Once a mailbox or the cluster is half full, an attempt keeps the start of its error, and a dead letter no state.
+/// Before, that began when it was full, and the start of a traceback was kept instead of its error.
+pub const SHORT_ERRORS_WHEN_HALF_FULL: RuleChange = RuleChange(RULES_10);
+
 impl RuleChange {
     /// The first version of the rules that has this change.
     pub fn version(self) -> u32 {

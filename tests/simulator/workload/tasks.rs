@@ -25,8 +25,8 @@ const SEND_EVERY_MS: u64 = 400;
 const MOST_HARSH: u32 = 4;
 /// A task that always fails is sent only if it has at most this many attempts. The default takes two hours.
 const FEW_ATTEMPTS: u32 = 4;
-/// The longest pause that the manual states for a message. It follows a trial that has proved nothing.
-const LONGEST_PAUSE_MS: u64 = 166_000;
+/// The longest pause that the manual states for a message. It lies between two last attempts at sick workers.
+const LONGEST_PAUSE_MS: u64 = 600_000;
 
 pub struct Tasks {
     policy: MailPolicy,
@@ -204,7 +204,7 @@ impl Tasks {
     /// Cluster time stands still in an idle cluster, so each pause counts only when it is first seen.
     fn allow_for_pauses(&mut self, mailbox: &Mailbox, cluster_time: Duration) {
         let delays = mailbox.queues.delayed.iter().map(|(until, _)| *until);
-        let end = delays.fold(mailbox.next_last_attempt, Duration::max);
+        let end = delays.fold(mailbox.next_last_attempt.max(mailbox.crash_ration.next), Duration::max);
         if end > self.last_pause {
             self.last_pause = end;
             let left = end.saturating_sub(cluster_time).as_millis() as u64;

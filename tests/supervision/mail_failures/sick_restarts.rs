@@ -63,3 +63,24 @@ fn bad_messages_do_not_cut_a_long_job_short() {
     }
     assert_eq!(pool.story.row().done, 1);
 }
+
+#[test]
+fn a_broken_connection_is_renewed_after_five_minutes_even_with_one_message() {
+    let handler = |call: &Call| if call.run_since < secs(1) { failed(10) } else { done(10) };
+    for rules in [9, RULES] {
+        let mut pool = Pool::new(rules, |_| {});
+        pool.story.send(1);
+        let took = pool.time_until_done(1, handler);
+        assert_eq!((secs(300)..secs(560)).contains(&took), rules > 9, "{took:?}");
+        assert_eq!((pool.story.paid(0), pool.story.paid(1)), (0, 0));
+    }
+}
+
+#[test]
+fn requested_delays_do_not_count_towards_the_five_minutes() {
+    let mut pool = Pool::new(RULES, |_| {});
+    pool.story.send(1);
+    pool.run_for(secs(400), |_| retry_after(secs(20)));
+    pool.run_for(secs(200), |_| failed(10));
+    assert!(run_since(&pool.story, 0).max(run_since(&pool.story, 1)) < secs(1));
+}

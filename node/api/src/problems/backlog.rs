@@ -30,8 +30,12 @@ pub fn find(cluster: &Cluster, row: &MailboxRow) -> Option<Backlog> {
         return None;
     }
     let mut messages = cluster.mailbox(&row.path)?.messages.values().take(MOST_SKIPPED);
-    let oldest =
-        messages.find(|message| !matches!(message.state, State::Held(_) | State::Delayed(_) | State::Behind(_)))?;
+    let oldest = messages.find(|message| {
+        !matches!(
+            message.state,
+            State::Held(_) | State::Delayed(_) | State::Behind(_) | State::LastAttempt
+        )
+    })?;
     let age = cluster.head.now.saturating_sub(oldest.content.at);
     let due = row.waiting.saturating_sub(row.delayed);
     let outlook = outlook(age, due, row.enqueued_per_minute, row.done_per_minute)?;

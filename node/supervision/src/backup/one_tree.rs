@@ -242,6 +242,11 @@ impl TimeShift {
             if let State::Delayed(until) = &mut message.state {
                 *until = self.time(*until);
             }
+            if let Some(at) = message.crashed_at()
+                && let Some(record) = &mut message.failure_record
+            {
+                Arc::make_mut(record).crashed_at = Some(self.time(at));
+            }
         } else if let Part::DeadLetter(_, _, letter) = &mut part {
             let letter = Arc::make_mut(letter);
             letter.content = self.content(&letter.content);

@@ -100,6 +100,7 @@ impl Transition<'_> {
                 })
             });
         }
+        self.mail().note_readiness(path);
     }
 
     /// Stops the next unhealthy worker in the pool of the `changed` member, unless the pool still waits for another

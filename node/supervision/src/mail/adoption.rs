@@ -29,6 +29,7 @@ impl Mail<'_> {
             saved.done_rate,
             saved.throttle,
             saved.next_last_attempt,
+            saved.crash_ration,
         ) = Default::default();
         // The original mailbox may have used more message numbers after the backup was saved, so skip them.
         saved.named = self.cluster.head.message_numbers;

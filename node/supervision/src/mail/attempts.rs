@@ -13,7 +13,9 @@ use super::{ATTEMPT_STDERR, ATTEMPTS_KEPT, Attempt, Delivery, FIRST_KEPT, Failur
 use crate::state::cluster::Run;
 use crate::state::intensity::pseudo_random;
 use crate::state::text::{clipped, quantity};
-use crate::versions::{COUNT_MESSAGE_CRASHES, FORGET_OLD_FAILURES, SINGULAR_NOUNS, STRICT_NODE_LOSSES};
+use crate::versions::{
+    COUNT_MESSAGE_CRASHES, FORGET_OLD_FAILURES, SHORT_ERRORS_WHEN_HALF_FULL, SINGULAR_NOUNS, STRICT_NODE_LOSSES,
+};
 
 impl Mail<'_> {
     /// Builds the record of an attempt that has just ended.
@@ -75,15 +77,17 @@ impl Mail<'_> {
             // decided.
             Payer::Message | Payer::Undecided | Payer::Replaced => {}
         }
-        // The attempt must be recorded even if the mailbox or the cluster is full. In that case, drop its standard
-        // error and shorten its reason.
-        let is_full = self.cluster.head.mail_bytes >= self.cluster.mail_capacity();
+        if self.is_short_of_room(at, 0) {
+            // The start of a traceback says nothing.
+            let is_error_cut_off = attempt.why.len() > SHORT_WHY && !attempt.why.starts_with(attempt.error_line());
+            if is_error_cut_off && self.cluster.follows(SHORT_ERRORS_WHEN_HALF_FULL) {
+                attempt.why = attempt.error_line().to_owned();
+            }
+            attempt.stderr = String::new();
+            attempt.why = attempt.why[..attempt.why.floor_char_boundary(SHORT_WHY)].to_owned();
+        }
         let forgets_failures = self.cluster.follows(FORGET_OLD_FAILURES);
         let mailbox = self.mailbox(at);
-        if is_full || mailbox.bytes >= mailbox.spec.max_bytes {
-            attempt.stderr.clear();
-            attempt.why.truncate(attempt.why.floor_char_boundary(SHORT_WHY));
-        }
         // Otherwise the errors of a long outage would fill the mailbox, and it would refuse new messages.
         let saves_room =
             forgets_failures && attempt.how == AttemptEnd::Failed && mailbox.bytes >= mailbox.spec.max_bytes / 2;
@@ -100,6 +104,18 @@ impl Mail<'_> {
             failure_record.make_room();
             failure_record.attempts.push(Arc::new(attempt));
         });
+    }
+
+    /// Whether the mailbox or the cluster needs its remaining room for messages, so that the details of failures are
+    /// left out. `leaving` is the number of bytes that are about to leave the mailbox.
+    pub(super) fn is_short_of_room(&self, at: &Path, leaving: u64) -> bool {
+        let mailbox = &self.cluster.mail[at];
+        let (of_mailbox, of_cluster) = if self.cluster.follows(SHORT_ERRORS_WHEN_HALF_FULL) {
+            (mailbox.spec.max_bytes / 2, self.cluster.room_for_mail() / 2)
+        } else {
+            (mailbox.spec.max_bytes, self.cluster.mail_capacity())
+        };
+        mailbox.bytes - leaving >= of_mailbox || self.cluster.head.mail_bytes >= of_cluster
     }
 
     /// If a message has reached `max_attempts` or `max_crashes`, returns the reason to store in its dead letter.
@@ -179,7 +195,7 @@ impl Mail<'_> {
         let trial_at = mailbox.spec.max_node_losses.saturating_sub(is_strict.into()).max(1);
         let state = match is_legacy {
             true => mailbox.legacy_place_of(number, message, until, trial_at),
-            false => message.place(until, trial_at),
+            false => message.place(&mailbox.spec, until, trial_at),
         };
         mailbox.move_to(number, state);
     }

@@ -2,16 +2,21 @@
 //!
 //! A *culprit* is a message that has crashed a worker alone. A *suspect* is one of several messages that a worker
 //! crashed on. Deliveries are chosen in this order: a message that must run alone on a node because it may kill nodes,
-//! a message for a sick worker, a batch of suspects, the retry of a culprit, the oldest other message, and a message
-//! that a sick worker may get at full speed.
+//! a message for a sick worker, a batch of suspects, the retry of a culprit, the last attempt after a crash or hang,
+//! the oldest other message, and a message that a sick worker may get at full speed.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use imbl::OrdSet;
 use pando_protocol::ids::{NodeName, Path};
 
-use super::{Mailbox, Queues, Slowed, Suspicion, Worker, WorkerRun};
+use super::last_attempts::{expects_ready_run, has_worked_since};
+use super::{Mailbox, Queues, Slowed, State, Suspicion, Worker, WorkerRun};
 use crate::instrumentation::count_visit;
+use crate::state::cluster::Cluster;
+use crate::versions::{LAST_ATTEMPT_AWAITS_NO_BUSY_WORKER, NEWEST_RETRY_FIRST};
 
 mod slowed;
 
@@ -49,10 +54,18 @@ pub(super) enum Company {
 
 /// Chooses the next delivery, if any is possible. `elsewhere` lists the nodes on which another mailbox is testing
 /// whether one of its messages kills nodes.
-pub(super) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Duration) -> Option<Choice> {
+pub(super) fn choose(
+    cluster: &Cluster,
+    at: &Path,
+    mailbox: &Mailbox,
+    elsewhere: &BTreeSet<NodeName>,
+) -> Option<Choice> {
     let mut chooser = Chooser {
+        cluster,
+        at,
         mailbox,
-        now,
+        now: cluster.head.now,
+        expects_ready_run: OnceCell::new(),
         closed_nodes: mailbox.risky.values().collect(),
         reserved: None,
     };
@@ -62,13 +75,18 @@ pub(super) fn choose(mailbox: &Mailbox, elsewhere: &BTreeSet<NodeName>, now: Dur
         .or_else(|| chooser.after_pause())
         .or_else(|| chooser.search())
         .or_else(|| chooser.culprit())
+        .or_else(|| chooser.last_attempt())
         .or_else(|| chooser.usual())
         .or_else(|| chooser.despite_pause())
 }
 
 struct Chooser<'m> {
+    cluster: &'m Cluster,
+    at: &'m Path,
     mailbox: &'m Mailbox,
     now: Duration,
+    /// The result of [`expects_ready_run`], which may visit the whole pool.
+    expects_ready_run: OnceCell<bool>,
     /// The nodes that get no new messages now, because each is set aside to test whether one message kills nodes. That
     /// message already runs alone there, or will as soon as the node has finished its other messages.
     closed_nodes: BTreeSet<&'m NodeName>,
@@ -98,15 +116,60 @@ impl<'m> Chooser<'m> {
     fn may_retry(&self, worker: &Worker, number: u64) -> bool {
         let is_last = self.mailbox.is_last_attempt(number);
         // A worker that has failed since its last success may be broken. It gets no retry while untried messages wait,
-        // because a failure on those shows better that the worker is at fault. While a healthy worker exists, it also
-        // gets no message that one more failure would make a dead letter.
-        let must_wait = !self.mailbox.queues.fresh.is_empty() || (is_last && self.mailbox.well > 0);
-        let is_held_back = worker.faults.is_some() && must_wait;
+        // because a failure on those shows better that the worker is at fault. It also leaves a message that one
+        // more failure would make a dead letter to a healthy worker.
+        let must_wait = || !self.mailbox.queues.fresh.is_empty() || (is_last && self.has_well_worker_for(number));
+        let is_held_back = worker.faults.is_some() && must_wait();
         !is_held_back && !self.is_too_early(worker, number)
     }
 
+    /// Whether a well worker can take this last attempt at once.
+    fn has_well_worker_for(&self, number: u64) -> bool {
+        if self.mailbox.well == 0 || !self.cluster.follows(LAST_ATTEMPT_AWAITS_NO_BUSY_WORKER) {
+            return self.mailbox.well > 0;
+        }
+        let mut idle = self.free().take_while(|(_, worker)| worker.held() == 0);
+        idle.any(|(path, worker)| worker.is_well() && self.is_trusted_with(number, path, worker))
+    }
+
+    /// The last attempt after a crash or hang goes to a run that has worked since, if there can be one. Any run may get
+    /// the other messages.
+    fn is_trusted_with(&self, number: u64, path: &Path, worker: &Worker) -> bool {
+        let message = &self.mailbox.messages[number];
+        let crashed_at = message.crashed_at().filter(|_| message.state == State::LastAttempt);
+        crashed_at.is_none_or(|crashed_at| {
+            let expects = || expects_ready_run(self.cluster, self.at, self.mailbox);
+            has_worked_since(self.cluster, path, worker, crashed_at) || !self.expects_ready_run.get_or_init(expects)
+        })
+    }
+
+    /// The next last attempt after a crash or hang, if this worker may get it.
+    fn last_attempt_for(&self, path: &Path, worker: &Worker) -> Option<u64> {
+        let (_, number) = self.mailbox.first_last_attempt()?;
+        (self.is_trusted_with(number, path, worker) && self.may_retry(worker, number)).then_some(number)
+    }
+
+    /// The retry that a slowed worker takes from a queue that is ordered by attempts. Among those with the fewest, it
+    /// is the newest, because the older ones may be a series of bad messages.
+    fn likeliest(&self, queue: &OrdSet<(u32, u64)>) -> Option<u64> {
+        let &(fewest, oldest) = queue.get_min()?;
+        if !self.cluster.follows(NEWEST_RETRY_FIRST) {
+            return Some(oldest);
+        }
+        queue.get_prev(&(fewest, u64::MAX)).map(|(_, newest)| *newest)
+    }
+
+    /// How many of the slowed workers must be asked. They differ only in whether they may get a last attempt.
+    fn slowed_to_ask(&self) -> usize {
+        if self.mailbox.queues.last_attempts.is_empty() {
+            1
+        } else {
+            usize::MAX
+        }
+    }
+
     fn is_too_early(&self, worker: &Worker, number: u64) -> bool {
-        self.now < self.mailbox.next_last_attempt && self.mailbox.is_rationed(worker, number)
+        self.now < self.mailbox.next_ration(number) && self.mailbox.is_rationed(worker, number)
     }
 
     /// Chooses a node on which to test a message that is suspected of killing nodes. The message runs alone there, so
@@ -120,10 +183,12 @@ impl<'m> Chooser<'m> {
             risky,
             suspects,
             culprits,
+            last_attempts,
             ..
         } = &self.mailbox.queues;
         let number = risky.first()?;
-        let others_wait = !(fresh.is_empty() && again.is_empty() && suspects.is_empty() && culprits.is_empty());
+        let have_crashed = suspects.len() + culprits.len() + last_attempts.len();
+        let others_wait = !(fresh.is_empty() && again.is_empty()) || have_crashed > 0;
         if others_wait && !mailbox.risky.is_empty() {
             return None;
         }
@@ -151,6 +216,16 @@ impl<'m> Chooser<'m> {
     /// the oldest ones may be a series of bad messages that caused the failures.
     fn for_sick_worker(&self) -> Option<Choice> {
         let mailbox = self.mailbox;
+        let is_open = |run: &WorkerRun| !self.closed_nodes.contains(&run.node);
+        let sick = mailbox.worker_index.sick_and_free.iter().inspect(|_| count_visit());
+        sick.filter(|path| mailbox.workers[*path].run.as_ref().is_some_and(is_open))
+            .take(self.slowed_to_ask())
+            .find_map(|path| self.for_this_sick_worker(path))
+    }
+
+    fn for_this_sick_worker(&self, worker: &Path) -> Option<Choice> {
+        let mailbox = self.mailbox;
+        let known = &mailbox.workers[worker];
         let Queues {
             fresh,
             suspects,
@@ -158,29 +233,26 @@ impl<'m> Chooser<'m> {
             again_by_attempts,
             ..
         } = &self.mailbox.queues;
-        mailbox.worker_index.sick_and_free.get_min()?;
-        let retries = [again_by_attempts.get_min(), culprits.get_min()]
+        let fewest = || {
+            [
+                self.likeliest(again_by_attempts),
+                self.likeliest(culprits),
+                suspects.first(),
+                self.last_attempt_for(worker, known),
+            ]
             .into_iter()
             .flatten()
-            .map(|(_, number)| *number);
-        let fewest = || {
-            retries
-                .chain(suspects.first())
-                .min_by_key(|number| mailbox.messages[*number].charged())
+            .min_by_key(|number| mailbox.messages[*number].charged())
         };
-        let number = fresh.last().or_else(fewest)?;
-        let may_get = |worker: &Worker| match fresh.is_empty() {
-            true => self.may_retry(worker, number),
-            false => !self.is_too_early(worker, number),
+        let may_get = |number: &u64| match fresh.is_empty() {
+            true => self.may_retry(known, *number),
+            false => !self.is_too_early(known, *number),
         };
-        let is_open = |run: &WorkerRun| !self.closed_nodes.contains(&run.node);
-        let mut sick = mailbox.worker_index.sick_and_free.iter().inspect(|_| count_visit());
-        let worker = sick.find(|path| mailbox.workers[*path].run.as_ref().is_some_and(is_open));
-        // `may_get` gives the same answer for all sick workers, so checking the first one is enough.
-        let worker = worker.filter(|path| may_get(&mailbox.workers[*path]))?;
+        let number = fresh.last().or_else(fewest).filter(may_get)?;
         // Do not retry a message on the worker that had it last if a healthy worker is idle.
         let mut idle = self.free().take_while(|(_, other)| other.held() == 0);
-        let is_avoided = had_it_last(mailbox, number, worker) && idle.any(|(_, other)| other.is_well());
+        let is_avoided = had_it_last(mailbox, number, worker)
+            && idle.any(|(path, other)| other.is_well() && self.is_trusted_with(number, path, other));
         (!is_avoided || !fresh.is_empty()).then(|| Choice::one(number, worker.clone(), Company::NoneAtWorker))
     }
 
@@ -255,6 +327,31 @@ impl<'m> Chooser<'m> {
         ))
     }
 
+    /// Chooses a worker for the last attempt of a message that has crashed or hung. If none has room for it, one gets no
+    /// new messages until it has.
+    fn last_attempt(&mut self) -> Option<Choice> {
+        let mailbox = self.mailbox;
+        let (_, number) = mailbox.first_last_attempt()?;
+        let company = company_of(mailbox, number);
+        let mut able = self
+            .for_retry(number)
+            .filter(|(path, worker)| self.is_trusted_with(number, path, worker));
+        let (first, worker) = able.next()?;
+        let has_room = match company {
+            Company::Any => !has_enough(mailbox, worker),
+            Company::Suspects | Company::NoneAtWorker | Company::NoneOnNode => worker.held() == 0,
+        };
+        if has_room {
+            let others = able.take_while(|(_, other)| other.held() == 0).map(|(path, _)| path);
+            return Some(Choice::one(number, another(mailbox, number, first, others), company));
+        }
+        drop(able);
+        if self.reserved.is_none() && (company == Company::Any || mailbox.worker_index.taken.is_empty()) {
+            self.reserved = Some(first);
+        }
+        None
+    }
+
     fn for_retry(&self, number: u64) -> impl Iterator<Item = (&'m Path, &'m Worker)> {
         self.free()
             .filter(move |(_, worker)| !worker.is_sick() && self.may_retry(worker, number))
@@ -284,8 +381,14 @@ impl<'m> Chooser<'m> {
             ..
         } = &self.mailbox.queues;
         let choice = |number: u64, workers: &mut dyn Iterator<Item = (&'m Path, &'m Worker)>| {
-            let (first, _) = workers.next()?;
-            let worker = another(self.mailbox, number, first, workers.map(|(path, _)| path));
+            let (first, known) = workers.next()?;
+            // A last attempt does not wait behind another worker's job while this one is idle.
+            let must_be_idle = known.held() == 0
+                && self.cluster.follows(LAST_ATTEMPT_AWAITS_NO_BUSY_WORKER)
+                && had_it_last(self.mailbox, number, first)
+                && self.mailbox.is_last_attempt(number);
+            let others = workers.take_while(|(_, other)| !must_be_idle || other.held() == 0);
+            let worker = another(self.mailbox, number, first, others.map(|(path, _)| path));
             Some(Choice::one(number, worker, Company::Any))
         };
         let retry = |number: u64| {
@@ -333,6 +436,15 @@ pub(super) fn another<'m>(
         None
     };
     other.unwrap_or(first).clone()
+}
+
+/// A retry runs alone if it is suspected of a crash.
+fn company_of(mailbox: &Mailbox, number: u64) -> Company {
+    let record = mailbox.messages[number].failure_record.as_ref();
+    match record.map_or(Suspicion::None, |record| record.suspicion) {
+        Suspicion::None => Company::Any,
+        Suspicion::Among(_) | Suspicion::Culprit => Company::NoneAtWorker,
+    }
 }
 
 fn had_it_last(mailbox: &Mailbox, number: u64, worker: &Path) -> bool {

@@ -180,6 +180,9 @@ impl Mail<'_> {
             false => format!("{} messages of {at}", suspects.len()),
         };
         for held in suspects {
+            if is_alone || self.mailbox(at).messages[held.message].crashed_at().is_some() {
+                self.note_crash_time(at, held.message);
+            }
             self.note_attempt(at, held.message, self.crash_attempt(held, run, cause, Payer::Undecided));
             self.mailbox(at).failure_record(held.message, |failure_record| {
                 failure_record.accused = true;

@@ -41,7 +41,8 @@ impl Mail<'_> {
         let spares_recent = self.cluster.follows(SPARE_RECENT_REPLIES);
         self.legacy_leaves(at, number);
         self.settle_doubt(at, number, Payer::Nobody);
-        let is_cluster_full = self.cluster.head.mail_bytes >= self.cluster.mail_capacity();
+        let weight = self.mailbox(at).messages.get(number).map_or(0, Message::weight);
+        let is_short_of_room = self.is_short_of_room(at, weight);
         let names_error =
             self.cluster.follows(LETTERS_NAME_LAST_ERROR) && matches!(kind, DeathKind::Attempts | DeathKind::Expired);
         let mailbox = self.mailbox(at);
@@ -62,9 +63,8 @@ impl Mail<'_> {
         };
         let mut state = mailbox.state_of(failed_key);
         let holds_key = held.is_some();
-        // If the mailbox or cluster is full, the letter keeps no copy of its key's state. Otherwise many small messages
-        // for a key with a large state could use unlimited memory.
-        if (is_cluster_full || mailbox.bytes >= mailbox.spec.max_bytes) && state.take().is_some() {
+        // Many small messages for a key with a large state could otherwise fill the mailbox with copies of that state.
+        if is_short_of_room && state.take().is_some() {
             why += "; there was no room to keep the state that it met";
         }
         if names_error && let Some(last) = message.failure_record.as_ref().and_then(|record| record.last_failure()) {
@@ -242,6 +242,7 @@ fn is_meant(letter: &DeadLetter, letters: &Letters, now: Duration) -> bool {
 impl FailureRecord {
     /// Resets the counts of attempts and node losses for a redrive. The records of the earlier attempts stay.
     fn begin_life(&mut self) {
+        self.crashed_at = None;
         self.life += 1;
         self.undecided = 0;
         self.node_losses = 0;

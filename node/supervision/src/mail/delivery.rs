@@ -42,7 +42,12 @@ impl Mail<'_> {
         if self.is_legacy() {
             return self.legacy_next_choice(at);
         }
-        choose(self.delivering_mailbox(at)?, &self.tried_elsewhere(at), self.now())
+        choose(
+            self.cluster,
+            at,
+            self.delivering_mailbox(at)?,
+            &self.tried_elsewhere(at),
+        )
     }
 
     /// The mailbox at this path, unless it is paused, closed or in the middle of a chore.

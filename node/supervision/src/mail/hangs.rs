@@ -36,6 +36,7 @@ impl Mail<'_> {
             };
             let result = Settlement { hand: *hand, word };
             if let Some(held) = self.take_delivery(&run.node, run.session, &result) {
+                self.note_crash_time(at, held.message);
                 self.settle(&run.node, &held, result);
             }
         }

@@ -39,7 +39,7 @@ impl Mailbox {
         let Some(next) = self.keys.advance(key) else { return };
         // The next message has had no attempt since it was sent or redriven. So it needs no retry delay, and is not
         // suspected of node losses.
-        self.move_to(next, self.messages[next].place(None, u32::MAX));
+        self.move_to(next, self.messages[next].place(&self.spec, None, u32::MAX));
     }
 
     pub(super) fn set_state(&mut self, key: &Arc<str>, state: Option<Payload>) {

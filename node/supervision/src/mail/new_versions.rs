@@ -4,7 +4,7 @@ use pando_protocol::ids::Path;
 
 use super::context::Mail;
 use super::sickness::Fault;
-use super::{Chore, Delivery, Payer, State};
+use super::{Chore, CrashRation, Delivery, Payer, State};
 use crate::state::rollouts::ReplacementStage;
 use crate::state::subtree::entries_within;
 use crate::versions::{JUDGE_BY_NEW_MESSAGES, NEW_VERSION_ENDS_DELAYS};
@@ -37,6 +37,7 @@ impl Mail<'_> {
         }
         let mailbox = self.mailbox(at);
         mailbox.awaits_new_version = false;
+        mailbox.crash_ration = CrashRation::default();
         if !mailbox.queues.delayed.is_empty() && mailbox.closed.is_none() {
             mailbox.begin_chore(Chore::EndDelays);
             self.advance_chores(at);

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_protocol::spec::MailboxSpec;
+
 use super::{Content, FailureRecord, Mailbox, Message, Queues, State, Suspicion};
 
 impl Queues {
@@ -22,6 +24,7 @@ impl Queues {
                 }
             }
             State::Culprit => _ = self.culprits.insert((message.charged(), number)),
+            State::LastAttempt => self.last_attempts.extend(message.crashed_at().map(|at| (at, number))),
             State::Risky => _ = self.risky.insert(number),
             State::Suspect => _ = self.suspects.insert(number),
             State::Delayed(until) => _ = self.delayed.insert((until, number)),
@@ -42,6 +45,7 @@ impl Queues {
                 self.prompt.remove(&(message.crashes(), message.charged(), number));
             }
             State::Culprit => _ = self.culprits.remove(&(message.charged(), number)),
+            State::LastAttempt => _ = message.crashed_at().map(|at| self.last_attempts.remove(&(at, number))),
             State::Risky => _ = self.risky.remove(number),
             State::Suspect => _ = self.suspects.remove(number),
             State::Delayed(until) => _ = self.delayed.remove(&(until, number)),
@@ -132,14 +136,16 @@ impl Mailbox {
 impl Message {
     /// The queue in which this message must wait. `delay` is the time at which its retry delay ends. If it is blamed
     /// for at least `trial_at` node losses, it joins the messages that must run alone on a node.
-    pub(super) fn place(&self, delay: Option<Duration>, trial_at: u32) -> State {
+    pub(super) fn place(&self, spec: &MailboxSpec, delay: Option<Duration>, trial_at: u32) -> State {
         let Some(failure_record) = &self.failure_record else {
             return State::Fresh;
         };
+        let is_last = spec.is_spent(failure_record.charged + 1, failure_record.crashes + 1);
         match failure_record.suspicion {
             _ if failure_record.undecided > 0 => State::Undecided,
             _ if let Some(until) = delay => State::Delayed(until),
             _ if failure_record.node_losses >= trial_at => State::Risky,
+            _ if is_last && failure_record.crashed_at.is_some() => State::LastAttempt,
             Suspicion::Among(_) => State::Suspect,
             Suspicion::Culprit => State::Culprit,
             Suspicion::None if failure_record.accused || failure_record.life > 1 => State::Again,

@@ -22,6 +22,7 @@ use super::cron::NO_ROOM;
 use super::dead_letters::select;
 use super::delivery::too_old_node;
 use super::ids::not_found;
+use super::last_attempts::awaits_ready_run;
 use super::sending::any_mailbox;
 use super::{Attempt, Chore, Content, DeadLetter, Mailbox, Message, Payer, Slowed, State, Worker};
 use crate::state::cluster::Cluster;
@@ -75,7 +76,10 @@ fn row(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> MailboxRow {
         purged: mailbox.counters.purged,
         delayed: mailbox.queues.delayed.len() as u64,
         undecided: mailbox.queues.undecided.len() as u64,
-        suspects: (mailbox.queues.suspects.len() + mailbox.queues.culprits.len() + mailbox.queues.risky.len()) as u64,
+        suspects: (mailbox.queues.suspects.len()
+            + mailbox.queues.culprits.len()
+            + mailbox.queues.risky.len()
+            + mailbox.queues.last_attempts.len()) as u64,
         charged: mailbox.counters.charged,
         redelivered: mailbox.counters.redelivered,
         ids_forgotten: mailbox.counters.ids_forgotten,
@@ -187,6 +191,15 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
             .map_or("its worker is not ready", |_| "none of its workers is ready");
         return Some(format!("{why}: `pando explain {path}` says why"));
     }
+    let queues = &mailbox.queues;
+    let not_due = queues.delayed.len() as u64 + mailbox.keys.behind;
+    let are_all_last = mailbox.waiting() == queues.last_attempts.len() as u64 + not_due;
+    if are_all_last && awaits_ready_run(cluster, path, mailbox) {
+        return Some(format!(
+            "the last attempt after a crash or hang waits for a worker that gets ready or succeeds: \
+             `pando explain {path}` says why one is not ready"
+        ));
+    }
     let sick: Vec<_> = mailbox
         .workers
         .iter()
@@ -194,7 +207,9 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
         .collect();
     if sick.len() == ready {
         let who = first_few(sick.iter().map(|(path, _)| path));
-        let next = match mailbox.next_last_attempt.checked_sub(cluster.head.now) {
+        let crashed = mailbox.first_last_attempt().filter(|_| are_all_last);
+        let next = crashed.map_or(mailbox.next_last_attempt, |(_, number)| mailbox.next_ration(number));
+        let next = match next.checked_sub(cluster.head.now) {
             Some(rest) => format!("; the next last attempt of a message is in {}", human(rest)),
             None => String::new(),
         };
@@ -211,7 +226,7 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
         return None;
     }
     let (until, _) = mailbox.queues.delayed.get_min()?;
-    if mailbox.waiting() != mailbox.queues.delayed.len() as u64 + mailbox.keys.behind {
+    if mailbox.waiting() != not_due {
         return None;
     }
     let next = human(until.saturating_sub(cluster.head.now));
@@ -452,6 +467,7 @@ fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> Messag
             | State::Risky
             | State::Suspect
             | State::Culprit
+            | State::LastAttempt
             | State::Undecided
             | State::Behind(_) => MessageState::Waiting,
         },

@@ -9,12 +9,12 @@ use pando_protocol::schedule::MAX_DELAY;
 use super::context::Mail;
 use super::ids::key_hash;
 use super::sickness::Fault;
-use super::{Delivery, Doubts, Message, MessageEnd, Pace, Payer, Suspicion};
+use super::{CrashRation, Delivery, Doubts, Message, MessageEnd, Pace, Payer, Suspicion};
 use crate::state::event_facts::Recovery;
 use crate::state::text::clipped;
 use crate::versions::{
-    PURGE_FREES_IDS, REFUSE_CONFLICTING_IDS, REPORT_DROPPED_REPLIES, SLOW_ONLY_RETRIES, SPARE_RECENT_REPLIES,
-    UNTOUCHED_IS_UNDELIVERED,
+    LAST_ATTEMPT_AWAITS_READY_RUN, PURGE_FREES_IDS, REFUSE_CONFLICTING_IDS, REPORT_DROPPED_REPLIES, SLOW_ONLY_RETRIES,
+    SPARE_RECENT_REPLIES, UNTOUCHED_IS_UNDELIVERED,
 };
 
 /// The delay of a message after a worker first gives it back, and the first pause of a sick worker. Both double with
@@ -140,6 +140,9 @@ impl Mail<'_> {
             *number,
             self.attempt(held, node, AttemptEnd::Failed, error, Payer::Message),
         );
+        if fault == Fault::Hang {
+            self.note_crash_time(at, *number);
+        }
         self.doubt_for_failure(held, fault);
         self.charge_message(at, *number);
         let has_requested_delay = fault == Fault::RequestedDelay && self.cluster.follows(SLOW_ONLY_RETRIES);
@@ -203,16 +206,19 @@ impl Mail<'_> {
         if !mailbox.failed_in_a_row.is_empty() {
             mailbox.failed_in_a_row.clear();
         }
+        mailbox.crash_ration = CrashRation::default();
         self.note_success(at, worker);
     }
 
     /// Counts a message that a worker has handled, and ends the worker's series of failures.
     fn note_success(&mut self, at: &Path, worker: &Path) {
+        let worked_at = self.cluster.follows(LAST_ATTEMPT_AWAITS_READY_RUN).then(|| self.now());
         let has_faults = self.mailbox(at).worker(worker, |worker| {
             worker.done += 1;
             worker.doubts = Doubts::default();
             if let Some(run) = &mut worker.run {
                 run.succeeded = true;
+                run.worked_at = worked_at.unwrap_or_default();
             }
             worker.faults.is_some()
         });

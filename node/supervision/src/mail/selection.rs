@@ -64,6 +64,9 @@ impl Message {
     }
 
     fn awaits_retry(&self) -> bool {
-        matches!(self.state, State::Delayed(_) | State::Again | State::Culprit)
+        matches!(
+            self.state,
+            State::Delayed(_) | State::Again | State::Culprit | State::LastAttempt
+        )
     }
 }

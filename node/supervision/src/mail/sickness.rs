@@ -17,11 +17,14 @@ use super::{Faults, Mailbox, Series, Slowed, State, Worker};
 use crate::state::event_facts::{EventFacts, Recovery};
 use crate::state::subtree::entries_within;
 use crate::state::text::clipped;
-use crate::versions::SLOW_ONLY_RETRIES;
+use crate::versions::{RESTART_FAILING_WORKERS, SLOW_ONLY_RETRIES};
 
 /// A message on its last attempt becomes a dead letter if it fails again. The sick workers of a mailbox together get at
 /// most one such message per interval of this length. This limits how many dead letters an outage causes.
 const LAST_ATTEMPT_EVERY: Duration = Duration::from_secs(60);
+/// For messages that have crashed or hung, that interval doubles up to this length. An outage of an hour then costs
+/// about ten of them, and poison messages still end without an operator.
+const LONGEST_CRASH_INTERVAL: Duration = Duration::from_secs(600);
 /// A mailbox has an outage once this many times `suspect_after` different messages have failed in a row. Its retries are
 /// then slowed even if no worker is sick, as after a new version. A few bad messages stay below that number.
 const OUTAGE_FACTOR: usize = 10;
@@ -44,6 +47,7 @@ impl Mail<'_> {
         let now = self.now();
         let since = self.wall;
         let keeps_series = self.cluster.follows(SLOW_ONLY_RETRIES);
+        let is_failing = how != Fault::RequestedDelay && self.cluster.follows(RESTART_FAILING_WORKERS);
         let mailbox = self.mailbox(at);
         let first = || Faults {
             since,
@@ -64,6 +68,9 @@ impl Mail<'_> {
         } else {
             Slowed::Nothing
         };
+        if is_failing && let Some(series) = &mut faults.series {
+            series.failing_since.get_or_insert(now);
+        }
         let begins_pause = match slowed {
             Slowed::Nothing => false,
             Slowed::Retries => faults.paused_until.is_none() && !mailbox.workers[worker].holds_slow_retry(),
@@ -105,7 +112,7 @@ impl Mail<'_> {
         else {
             return;
         };
-        mailbox.next_last_attempt = Duration::ZERO;
+        mailbox.end_wait_for_last_attempts();
         // Several workers may be sick from one outage. The event for the first one that recovers says how many messages
         // became dead letters during the whole outage. So find when the first of the workers began to fail. Also
         // restart the other workers' counts of dead letters, so that their events do not include the same ones.
@@ -153,7 +160,8 @@ impl Mail<'_> {
     }
 
     /// Call this before a delivery. If a sick worker gets a message that is on its last attempt, no sick worker of this
-    /// mailbox gets another such message for `LAST_ATTEMPT_EVERY`. A slowed retry also holds back the worker's next one.
+    /// mailbox gets another such message for at least `LAST_ATTEMPT_EVERY`. A slowed retry also holds back the worker's
+    /// next one.
     pub(super) fn note_slow_delivery(&mut self, at: &Path, number: u64, worker: &Path) {
         let now = self.now();
         let mailbox = self.mailbox(at);
@@ -164,6 +172,12 @@ impl Mail<'_> {
         let is_rested = known.slowed() == Slowed::Retries && !known.is_paused() && !known.holds_slow_retry();
         if mailbox.is_rationed(known, number) {
             mailbox.next_last_attempt = now + LAST_ATTEMPT_EVERY;
+            if mailbox.messages[number].crashed_at().is_some() {
+                let ration = &mut mailbox.crash_ration;
+                let interval = LAST_ATTEMPT_EVERY.saturating_mul(2u32.saturating_pow(ration.given));
+                ration.next = now + interval.min(LONGEST_CRASH_INTERVAL);
+                ration.given = ration.given.saturating_add(1);
+            }
         }
         if is_rested && mailbox.messages[number].state != State::Fresh {
             mailbox.edit_series(worker, |series| series.retry = Some(number));
@@ -181,7 +195,7 @@ impl Mail<'_> {
     pub fn allow_last_attempts(&mut self, path: &Path) {
         let within = entries_within(&self.cluster.mail, path).map(|(at, _)| at.clone());
         for at in within.chain(self.mailbox_with(path)).collect::<Vec<_>>() {
-            if !std::mem::take(&mut self.mailbox(&at).next_last_attempt).is_zero() {
+            if self.mailbox(&at).end_wait_for_last_attempts() {
                 self.mail_changed(&at);
             }
         }
@@ -297,6 +311,20 @@ impl Mailbox {
             })
     }
 
+    /// The earliest time for the delivery of a message that [is rationed](Self::is_rationed).
+    pub(super) fn next_ration(&self, number: u64) -> Duration {
+        match self.messages[number].crashed_at() {
+            Some(_) => self.next_last_attempt.max(self.crash_ration.next),
+            None => self.next_last_attempt,
+        }
+    }
+
+    /// Lets sick workers have the next last attempt at once. Returns whether they had to wait.
+    fn end_wait_for_last_attempts(&mut self) -> bool {
+        let ends = [&mut self.next_last_attempt, &mut self.crash_ration.next];
+        ends.map(std::mem::take).iter().any(|end| !end.is_zero())
+    }
+
     /// Whether one more charged attempt can make the message a dead letter.
     pub fn is_last_attempt(&self, number: u64) -> bool {
         self.messages
@@ -305,11 +333,16 @@ impl Mailbox {
     }
 
     /// The times at which a mailbox must wake up for its paused or sick workers: when the earliest pause ends, and when
-    /// a sick worker may again get a message that is on its last attempt.
+    /// a worker may get a message that is on its last attempt.
     pub(super) fn pause_ends(&self, now: Duration) -> impl Iterator<Item = Duration> {
         let own = self.worker_index.pause_ends.get_min().map(|(end, _)| *end).into_iter();
         let is_awaited = !self.watched.is_empty() || self.has_outage();
-        own.chain(Some(self.next_last_attempt).filter(|at| *at > now && is_awaited))
+        let rations = [self.next_last_attempt, self.crash_ration.next];
+        let last_attempts = rations
+            .into_iter()
+            .filter(move |_| is_awaited)
+            .chain(self.last_attempt_due());
+        own.chain(last_attempts.filter(move |at| *at > now))
     }
 
     /// The number of messages that have ever become dead letters by reaching `max_attempts`.

@@ -33,7 +33,7 @@ impl Mail<'_> {
         };
         let stopping = run.stopping.is_some() || run.is_stopped_as_unhealthy() || leaving;
         let pace = Pace::new(self.now());
-        let (alone, succeeded, held, has_handled) = Default::default();
+        let (alone, succeeded, held, has_handled, worked_at) = Default::default();
         let may_change = self.cluster.follows(CHANGEABLE_PREFETCH);
         let new = WorkerRun {
             incarnation,
@@ -46,7 +46,14 @@ impl Mail<'_> {
             pace,
             held,
             has_handled,
+            worked_at,
         };
+        let known = self
+            .mailbox(&at)
+            .workers
+            .get(worker)
+            .and_then(|known| known.run.as_ref());
+        let is_new = known.is_none_or(|known| known.incarnation != incarnation);
         self.mailbox(&at).worker(worker, |worker| match &mut worker.run {
             Some(known) if known.incarnation == incarnation && may_change => known.readiness = readiness,
             Some(known) if known.incarnation == incarnation => {}
@@ -58,6 +65,9 @@ impl Mail<'_> {
                     .for_each(|quiet| Arc::make_mut(quiet).until = Some(pace.since + QUIET_FOR));
             }
         });
+        if is_new {
+            self.note_readiness(worker);
+        }
         if !stopping {
             self.end_delays_if_updated(&at);
         }

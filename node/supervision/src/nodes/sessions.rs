@@ -318,6 +318,7 @@ impl Transition<'_> {
         run.stage = Stage::Ready { pid, at };
         self.forget_copy(path);
         self.begin_rest(path);
+        self.mail().note_readiness(path);
         self.agenda.add(FollowUp::ReviewMember(path.clone()));
         let text = format!("{path} is ready on {node} (incarnation {incarnation})");
         self.event(EventKind::ChildReady, Some(path), Some(node), text);

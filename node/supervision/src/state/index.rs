@@ -350,6 +350,10 @@ impl Transition<'_> {
         {
             self.agenda.add(FollowUp::AdvanceWaits(path.clone()));
         }
+        // A last attempt waits only while a worker is on its way to getting ready.
+        if let Some(at) = self.cluster.mailbox_with_last_attempts(path) {
+            self.agenda.add(FollowUp::Deliver(at.clone()));
+        }
         for changed in [&mut self.stale.unindexed, &mut self.stale.unsearched] {
             if !changed.iter().rev().take(2).any(|recent| recent == path) {
                 changed.push(path.clone());

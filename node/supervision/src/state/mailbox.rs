@@ -16,6 +16,7 @@ use crate::state::cluster::{Cluster, Supervisor};
 use crate::state::intensity::Rate;
 use crate::state::numbered::{NumberMap, NumberSet};
 use crate::state::schedules::ScheduledMail;
+use crate::state::subtree::ByText;
 
 mod content;
 mod keys;
@@ -31,7 +32,7 @@ pub use pace::{MOST_AHEAD, Pace, ahead_for};
 pub use results::{KeptResult, KeptResults, MessageEnd};
 pub use sender::SenderId;
 pub(crate) use sender::stable_hash;
-pub use suspicion::{Doubts, Faults, Quiet, Series, Slowed, Suspicion};
+pub use suspicion::{CrashRation, Doubts, Faults, Quiet, Series, Slowed, Suspicion};
 pub use worker_index::WorkerIndex;
 
 /// The maximum number of recorded attempts of a message in total, including those from before its redrives.
@@ -41,8 +42,8 @@ pub const LIFE_KEPT: usize = 20;
 /// The number of a message's earliest attempts that stay recorded when others are dropped to make space. The first
 /// failures usually explain the most.
 pub const FIRST_KEPT: usize = 3;
-/// If a mailbox is full, the reason text of a failed attempt is cut to this many bytes. A failure must be recorded even
-/// then, so its record is shortened instead of refused.
+/// If a mailbox is half full, the reason text of a failed attempt is cut to this many bytes. The remaining room is for
+/// messages.
 pub const SHORT_WHY: usize = 128;
 /// The maximum number of bytes of standard error that an attempt stores.
 pub const ATTEMPT_STDERR: usize = 1 << 10;
@@ -150,6 +151,9 @@ pub struct Mailbox {
     /// Whether the workers are getting a new version, which will end the retry delays.
     #[serde(default, with = "added::AwaitsNewVersion")]
     pub awaits_new_version: bool,
+    /// A further limit beside `next_last_attempt`, for messages that have crashed or hung.
+    #[serde(default, with = "added::CrashRation")]
+    pub crash_ration: CrashRation,
     /// The order of the messages of each key, and the state of the keys.
     #[serde(skip)]
     pub keys: Keys,
@@ -237,6 +241,9 @@ pub struct Queues {
     /// The [prompt](Message::is_prompt) messages in `again`, ordered by their crashes and charged attempts.
     #[serde(skip)]
     pub prompt: OrdSet<(u32, u32, u64)>,
+    /// The messages that have crashed or hung and have one attempt left, ordered by the time of that crash.
+    #[serde(skip)]
+    pub last_attempts: OrdSet<(Duration, u64)>,
     /// The waiting messages that have an expiry, ordered by that time. They are also in their usual queue.
     #[serde(skip)]
     pub expiring: OrdSet<(Duration, u64)>,
@@ -274,6 +281,8 @@ pub enum State {
     Culprit,
     /// The message waits for earlier messages of its key, at this position in [`KeyLine::behind`].
     Behind(u64),
+    /// In [`Queues::last_attempts`]. Since version 10 of the rules.
+    LastAttempt,
 }
 
 /// The failed attempts of a message, and the counts that decide about its retries.
@@ -318,6 +327,10 @@ pub struct FailureRecord {
     /// Whether the message was cancelled while a worker held it. It is purged when that delivery ends.
     #[serde(default, with = "added::MessageCancelled")]
     pub is_cancelled: bool,
+    /// The cluster time at which the message last hung or crashed a worker, since it was sent or last redriven. A crash
+    /// on several messages counts only if there was such a time before.
+    #[serde(default, with = "added::CrashedAt")]
+    pub crashed_at: Option<Duration>,
 }
 
 impl Default for FailureRecord {
@@ -339,6 +352,7 @@ impl Default for FailureRecord {
             crashes: 0,
             is_cancelled: false,
             has_requested_delay: false,
+            crashed_at: None,
         }
     }
 }
@@ -472,6 +486,9 @@ pub struct WorkerRun {
     /// Whether the run has reported a message as done or as failed.
     #[serde(default, with = "added::RunHasHandled")]
     pub has_handled: bool,
+    /// The cluster time at which the run last became ready or succeeded with a message, or else zero.
+    #[serde(default, with = "added::WorkedAt")]
+    pub worked_at: Duration,
 }
 
 /// A record that a worker has crashed on a message. It stays even if another worker finishes the message, or if the
@@ -580,6 +597,11 @@ impl Message {
             .map_or(0, |failure_record| failure_record.crashes)
     }
 
+    /// See [`FailureRecord::crashed_at`].
+    pub fn crashed_at(&self) -> Option<Duration> {
+        self.failure_record.as_ref()?.crashed_at
+    }
+
     /// The number of attempts charged to the message since it was sent or last redriven, plus those that will be
     /// charged unless the worker turns out to be at fault.
     pub fn counted(&self) -> u32 {
@@ -618,10 +640,11 @@ impl Mailbox {
             delayed,
             undecided,
             culprits,
+            last_attempts,
             ..
         } = &self.queues;
         let at_once = fresh.len() + again.len() + risky.len() + suspects.len() + culprits.len();
-        (at_once + delayed.len() + undecided.len()) as u64 + self.keys.behind
+        (at_once + last_attempts.len() + delayed.len() + undecided.len()) as u64 + self.keys.behind
     }
 
     /// The number of messages that count against `max_messages`. This includes dead letters and scheduled messages.
@@ -732,6 +755,24 @@ impl Cluster {
     /// The most bytes that all mailboxes may hold together.
     pub fn mail_capacity(&self) -> u64 {
         self.head.mail_capacity.max(MAX_MAIL_BYTES)
+    }
+
+    /// The bytes at which the cluster begins to refuse messages. Voters with little memory do so below
+    /// [`Self::mail_capacity`].
+    pub fn room_for_mail(&self) -> u64 {
+        match self.head.mail_capacity {
+            0 => MAX_MAIL_BYTES,
+            recorded => recorded,
+        }
+    }
+
+    /// The mailbox in which last attempts wait, if `member` may be one of its workers.
+    pub(crate) fn mailbox_with_last_attempts(&self, member: &Path) -> Option<&Path> {
+        std::iter::once(member.as_str())
+            .chain(member.ancestors().take(1))
+            .filter_map(|at| self.mail.get_key_value(&ByText(at)))
+            .find(|(_, mailbox)| !mailbox.queues.last_attempts.is_empty())
+            .map(|(at, _)| at)
     }
 
     /// The mailbox at `path`.

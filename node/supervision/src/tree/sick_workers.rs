@@ -1,5 +1,5 @@
-//! The key `recover` restarts a worker that stays sick, for example because it keeps a broken connection. See
-//! `docs/failed-messages.md#sick-workers`.
+//! The key `recover` restarts a worker that stays sick or keeps failing, for example because it keeps a broken
+//! connection. See `docs/failed-messages.md#sick-workers`.
 //!
 //! Only a further failure leads to a restart. So a worker without work is left alone, and no timer is needed.
 
@@ -17,11 +17,14 @@ use crate::tree::rollouts::running;
 
 /// A run is restarted once it has been sick for this long. Most brief outages are over by then.
 const SICK_FOR: Duration = Duration::from_secs(60);
+/// In a quiet mailbox, too few messages fail to make a worker sick. So a run is also restarted once it has had failures
+/// and no success for this long. The time is longer, because one bad message is a likely cause.
+const FAILING_FOR: Duration = Duration::from_secs(300);
 /// A restart waits this long for other workers of the pool that are down. They may never come back.
 const TURN_WITHIN: Duration = Duration::from_secs(60);
 
 impl Transition<'_> {
-    /// Restarts the worker that has just reported the failure of this delivery, if it has been sick for long enough.
+    /// Restarts the worker that has just reported the failure of this delivery, if it has failed for long enough.
     pub(crate) fn restart_if_sick(&mut self, failed: &Delivery) {
         let path = &failed.worker;
         let Some(due) = restart_time(&self.cluster, failed).filter(|due| *due <= self.now()) else {
@@ -42,7 +45,6 @@ fn restart_time(cluster: &Cluster, failed: &Delivery) -> Option<Duration> {
     let mailbox = cluster.mailbox(&failed.mailbox)?;
     let worker = mailbox.workers.get(path)?;
     let series = worker.series()?;
-    let sick_since = series.sick_since?;
     let pace = cluster.recovery_of(path)?;
     let run = cluster.healthy_run(path)?;
     if !worker.is_ready() || is_judged_by_update(cluster, path) || may_do_good_work(mailbox, worker, failed) {
@@ -52,7 +54,9 @@ fn restart_time(cluster: &Cluster, failed: &Delivery) -> Option<Duration> {
         Some(earlier) => delay(&pace.pauses(), earlier, pseudo_random(path, run.incarnation.0)),
         None => Duration::ZERO,
     };
-    Some(sick_since.max(run.since) + SICK_FOR + pause)
+    let limits = [(series.sick_since, SICK_FOR), (series.failing_since, FAILING_FOR)];
+    let ends = limits.map(|(since, limit)| Some(since?.max(run.since) + limit + pause));
+    ends.into_iter().flatten().min()
 }
 
 fn is_judged_by_update(cluster: &Cluster, path: &Path) -> bool {

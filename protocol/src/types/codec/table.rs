@@ -302,6 +302,12 @@ fields! {
 
     // Problems: 1050 to 1059.
     1050 ProblemAffects: Detail since 10, "the subjects that a problem affects";
+
+    // Messages in an outage: 1060 to 1079.
+    1060 CrashedAt: Detail since 10, "the time at which a message last crashed or hung";
+    1061 WorkedAt: Detail since 10, "the time at which a run last became ready or succeeded";
+    1062 CrashRation: Detail since 10, "the interval between the last attempts of messages that have crashed";
+    1063 FailingSince: Detail since 10, "the time of a worker's first failure since its last success";
 }
 
 /// The Raft command with which the leader records the version that a node supports.

@@ -61,6 +61,10 @@ pub(super) fn each_message_is_in_the_list_that_its_state_names(cluster: &Cluster
                     }
                 }
                 State::Culprit => _ = expected.culprits.insert((message.charged(), number)),
+                State::LastAttempt => {
+                    let crashed_at = message.crashed_at().ok_or(format!("{number} has not crashed"))?;
+                    expected.last_attempts.insert((crashed_at, number));
+                }
                 State::Risky => _ = expected.risky.insert(number),
                 State::Suspect => _ = expected.suspects.insert(number),
                 State::Delayed(until) => _ = expected.delayed.insert((until, number)),
@@ -325,8 +329,12 @@ pub(super) fn suspects_are_kept_apart(cluster: &Cluster) -> Result<(), Broken> {
             if suspects > 0 && (run.held.len() > suspects || !run.alone) {
                 return Err(format!("{path} holds {:?}, {suspects} of them suspects", run.held));
             }
-            let is_in_round =
-                |number| matches!(suspicion(number), Some(Suspicion::Among(_))) && !mailbox.risky.contains_key(number);
+            // The last attempt after a crash or hang runs alone, and is no part of the search.
+            let is_in_round = |number: &u64| {
+                matches!(suspicion(number), Some(Suspicion::Among(_)))
+                    && !mailbox.risky.contains_key(number)
+                    && mailbox.messages[*number].crashed_at().is_none()
+            };
             if worker.is_ready() && worker.slowed() == Slowed::Nothing && run.held.values().any(is_in_round) {
                 searchers.push(path);
             }
@@ -355,6 +363,7 @@ pub(super) fn no_message_waits_that_a_free_worker_could_take(cluster: &Cluster) 
             risky,
             suspects,
             culprits,
+            last_attempts,
             ..
         } = &mailbox.queues;
         let tried: BTreeSet<&NodeName> = mailbox.risky.values().collect();
@@ -369,8 +378,12 @@ pub(super) fn no_message_waits_that_a_free_worker_could_take(cluster: &Cluster) 
             let takes_fresh = fresh
                 .last()
                 .is_some_and(|number| may_be_last || !mailbox.is_last_attempt(number));
-            let is_rationed = mailbox.has_outage() && cluster.head.now < mailbox.next_last_attempt;
-            let takes_retry = has_room && worker.is_well() && !again.is_empty() && !is_rationed;
+            let next_ration = mailbox.next_last_attempt.max(mailbox.crash_ration.next);
+            let is_rationed = mailbox.has_outage() && cluster.head.now < next_ration;
+            let takes_last = last_attempts
+                .get_min()
+                .is_some_and(|(crashed_at, _)| worker.held() == 0 && run.worked_at > *crashed_at);
+            let takes_retry = has_room && worker.is_well() && (!again.is_empty() || takes_last) && !is_rationed;
             if (takes_fresh && (has_room || !(is_retry_due || run.pace.is_stale(cluster.head.now)))) || takes_retry {
                 withheld.push((&run.node, path));
             }
@@ -394,7 +407,7 @@ pub(super) fn no_message_waits_that_a_free_worker_could_take(cluster: &Cluster) 
                 withheld.push((&run.node, path));
             }
         }
-        let spare = usize::from(!suspects.is_empty() || !culprits.is_empty());
+        let spare = usize::from(!suspects.is_empty() || !culprits.is_empty() || !last_attempts.is_empty());
         let is_explained =
             |but_for: Option<&NodeName>| withheld.iter().filter(|(node, _)| Some(*node) != but_for).count() <= spare;
         if is_explained(None) || (!risky.is_empty() && withheld.iter().any(|(node, _)| is_explained(Some(node)))) {
@@ -556,6 +569,13 @@ pub(super) fn the_records_of_a_mailbox_are_bounded(cluster: &Cluster) -> Result<
         }
         if !mailbox.chores.is_empty() && mailbox.wake.is_none() {
             return Err(format!("{:?} are left, and nothing goes on with them", mailbox.chores));
+        }
+        let due = mailbox.last_attempt_due().filter(|due| *due > cluster.head.now);
+        if due.is_some_and(|due| mailbox.wake.is_none_or(|wake| wake > due)) {
+            return Err(format!(
+                "it wakes at {:?}, and a last attempt is due at {due:?}",
+                mailbox.wake
+            ));
         }
         // Too many may be due for one entry of the log: then the next is soon.
         let next = mailbox

@@ -70,6 +70,10 @@ pub struct Health {
     pub bad_deploy: bool,
     /// The handlers are fixed: nothing harms any more.
     pub fixed: bool,
+    /// New runs fail their readiness check for now.
+    pub is_dependency_away: bool,
+    /// They connect as workers all the same.
+    pub connects_early: bool,
     /// Whether workers say what they start.
     pub starts: bool,
     /// Most messages that a worker has started at once.
@@ -130,14 +134,21 @@ impl Machine {
         now: Duration,
         copies: &mut Copies,
     ) -> Result<(), String> {
+        self.runner.is_slow = health.is_dependency_away;
         for incarnation in self.runner.in_state(Local::Waiting) {
             if self.runner.runs[&incarnation].due <= now {
                 self.runner.start(incarnation, now, copies)?;
-                self.runner.ready(incarnation, now);
+                if !health.is_dependency_away {
+                    self.runner.ready(incarnation, now);
+                }
             }
         }
         for incarnation in self.runner.in_state(Local::Running) {
-            if !self.workers.contains_key(&incarnation) {
+            if !health.is_dependency_away && self.runner.runs[&incarnation].ready.is_none() {
+                self.runner.ready(incarnation, now);
+            }
+            let connects = !health.is_dependency_away || health.connects_early;
+            if connects && !self.workers.contains_key(&incarnation) {
                 let path = self.runner.runs[&incarnation].path.clone();
                 let readiness = Readiness {
                     starts: health.starts,

@@ -30,6 +30,8 @@ struct Entry {
     tried: bool,
     /// It has been charged for a crash, in any life.
     has_crashed: bool,
+    /// When it last hung or crashed a worker in this life.
+    crashed_at: Option<Duration>,
     accused: bool,
     /// Its handler chose the delay after its last charged attempt.
     has_requested_delay: bool,
@@ -62,6 +64,7 @@ impl Entry {
     fn begin_life(&mut self) {
         self.life += 1;
         self.has_retry_delay = false;
+        self.crashed_at = None;
         (self.charged, self.crashes, self.losses, self.returns) = (0, 0, 0, 0);
         (self.suspicion, self.place, self.delay) = (Suspicion::None, Place::Waiting, None);
     }
@@ -102,6 +105,12 @@ pub struct MailboxModel {
     workers: BTreeMap<Path, Standing>,
     /// When a sick worker last got a message for its last attempt.
     last_attempt: Option<Duration>,
+    /// When a sick worker last got such a message that had crashed or hung.
+    last_attempt_after_crash: Option<Duration>,
+    /// How many of those they have got since the last success or new version.
+    attempts_after_crashes: u32,
+    /// When each run last became ready or succeeded.
+    worked: BTreeMap<Incarnation, Duration>,
     /// The messages that have failed since the last success.
     failed: BTreeSet<u64>,
     /// The runs that have reported a message as done or as failed.
@@ -151,6 +160,7 @@ impl MailboxModel {
             return self.is_over();
         };
         self.note_quiet_workers(step, mailbox)?;
+        self.note_ready_runs(step, mailbox);
         self.hand_out(step, mailbox)?;
         self.compare(step, mailbox)?;
         self.budgets(step, paid)
@@ -182,6 +192,15 @@ impl MailboxModel {
             .filter(|(_, entry)| which(entry))
             .map(|(number, _)| *number)
             .collect()
+    }
+
+    fn allow_last_attempts(&mut self) {
+        (self.last_attempt, self.last_attempt_after_crash) = (None, None);
+    }
+
+    /// Whether the next attempt of a message is its last, and follows a crash or hang.
+    fn is_last_after_crash(&self, entry: &Entry) -> bool {
+        entry.crashed_at.is_some() && self.spec.is_spent(entry.charged + 1, entry.crashes + 1)
     }
 
     fn is_sick(&self, worker: &Path) -> bool {

@@ -169,6 +169,7 @@ fn worker() -> Worker {
         },
         held: Default::default(),
         has_handled: false,
+        worked_at: Duration::ZERO,
     };
     Worker {
         run: Some(run),
@@ -237,6 +238,7 @@ fn trouble() -> FailureRecord {
         crashes: 0,
         is_cancelled: false,
         has_requested_delay: false,
+        crashed_at: None,
         charged: 3,
         undecided: 1,
         node_losses: 1,

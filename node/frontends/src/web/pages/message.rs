@@ -31,7 +31,9 @@ pub fn buttons(path: &Path, number: u64, visit: &PageVisit) -> Markup {
     let action = |treatment| PageAction::Message(path.clone(), number, treatment);
     let treatments: &[Treatment] = match message.map(|message| &message.state) {
         None | Some(State::Held(_)) => &[],
-        Some(State::Delayed(_) | State::Again | State::Culprit) => &[Treatment::Retry, Treatment::Purge],
+        Some(State::Delayed(_) | State::Again | State::Culprit | State::LastAttempt) => {
+            &[Treatment::Retry, Treatment::Purge]
+        }
         Some(_) => &[Treatment::Purge],
     };
     html! {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pando_protocol::ids::Path;
 
-use super::{Choice, Chooser, Company, had_it_last};
+use super::{Choice, Chooser, Company, company_of, had_it_last};
 use crate::instrumentation::count_visit;
 use crate::mail::{State, Worker};
 
@@ -19,30 +19,45 @@ impl<'m> Chooser<'m> {
     /// Chooses the message with which a slowed worker can show that it works again. That is a new one, or else the one
     /// with the fewest attempts.
     pub(super) fn after_pause(&self) -> Option<Choice> {
+        self.rested()
+            .take(self.slowed_to_ask())
+            .find_map(|(path, worker)| self.after_pause_of(path, worker))
+    }
+
+    fn after_pause_of(&self, path: &Path, worker: &Worker) -> Option<Choice> {
         let mailbox = self.mailbox;
         let queues = &mailbox.queues;
-        let (path, worker) = self.rested().next()?;
         let mut idle = self.free().take_while(|(_, other)| other.held() == 0);
         let has_rival = mailbox.well > 0 && idle.any(|(_, other)| other.is_well());
+        let is_idle = worker.held() == 0;
+        let last = self
+            .last_attempt_for(path, worker)
+            .filter(|number| is_idle || company_of(mailbox, *number) == Company::Any);
+        // The rival may not get this last attempt, or `last_attempt_for` would have left it to that worker.
+        if has_rival && let Some(number) = last {
+            return Some(Choice::one(number, path.clone(), company_of(mailbox, number)));
+        }
         if has_rival && self.now < worker.series()?.last_at + PASSED_OVER_FOR {
             return None;
         }
-        let is_idle = worker.held() == 0;
         if let Some(number) = queues.fresh.first() {
             return is_idle.then(|| Choice::one(number, path.clone(), Company::Any));
         }
-        let failed = queues.again_by_attempts.get_min().map(|(_, number)| *number);
-        let culprit = queues.culprits.get_min().map(|(_, number)| *number);
+        let failed = self.likeliest(&queues.again_by_attempts);
+        let culprit = self.likeliest(&queues.culprits);
         let crashed = queues.suspects.first().into_iter().chain(culprit);
         let number = crashed
             .filter(|_| is_idle)
             .chain(failed)
+            .chain(last)
             .filter(|number| self.may_retry(worker, *number))
             .min_by_key(|number| mailbox.messages[*number].charged())?;
         if has_rival && had_it_last(mailbox, number, path) {
             return None;
         }
-        let company = if mailbox.messages[number].state == State::Again {
+        let company = if last == Some(number) {
+            company_of(mailbox, number)
+        } else if mailbox.messages[number].state == State::Again {
             Company::Any
         } else {
             Company::NoneAtWorker

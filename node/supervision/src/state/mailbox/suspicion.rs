@@ -61,6 +61,18 @@ pub struct Series {
     pub sick_since: Option<Duration>,
     /// How often the worker was restarted because of its sickness.
     pub restarts: u32,
+    /// The cluster time of the first failure or crash. A delay that the handler requests does not count.
+    #[serde(default, with = "added::FailingSince")]
+    pub failing_since: Option<Duration>,
+}
+
+/// Limits how often sick workers get the last attempt of a message that has crashed or hung.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CrashRation {
+    /// How many they have got since the mailbox's last success or new version.
+    pub given: u32,
+    /// The earliest time for the next one.
+    pub next: Duration,
 }
 
 /// The messages that a failing worker gets only one at a time, with pauses between them.

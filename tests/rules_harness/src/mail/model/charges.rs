@@ -48,6 +48,8 @@ impl MailboxModel {
                 self.end(number, Place::Done, now);
                 self.begin_afresh(&held.worker, "well again");
                 self.failed.clear();
+                self.worked.insert(held.incarnation, now);
+                (self.last_attempt_after_crash, self.attempts_after_crashes) = (None, 0);
             }
             Word::Failed { .. } | Word::RetryAfter { .. } | Word::Hung { .. } => {
                 (self.entry(number).returns, self.entry(number).suspicion) = (0, Suspicion::None);
@@ -59,6 +61,7 @@ impl MailboxModel {
                 }
                 self.charge(number, matches!(word, Word::Hung { .. }), now);
                 if matches!(word, Word::Hung { .. }) {
+                    self.entry(number).crashed_at = Some(now);
                     self.entry(number).delay = Some((now + SECOND / 100, now + SECOND / 100));
                 }
                 if let Word::RetryAfter { after, .. } = word {
@@ -100,6 +103,14 @@ impl MailboxModel {
                 }
                 self.reach("returned");
             }
+        }
+    }
+
+    /// A run has ended because it hung on this delivery.
+    pub(super) fn note_hang(&mut self, run: &Run, hand: u64, now: Duration) {
+        let is_it = |entry: &Entry| matches!(&entry.place, Place::Held(held) if (held.incarnation, held.number) == (run.incarnation, hand));
+        for number in self.all(is_it) {
+            self.entry(number).crashed_at = Some(now);
         }
     }
 
@@ -160,7 +171,7 @@ impl MailboxModel {
         standing.in_doubt = false;
         standing.slowed = Slowed::Nothing;
         if std::mem::take(&mut standing.sick) {
-            self.last_attempt = None;
+            self.allow_last_attempts();
             self.reach(what);
         }
     }
@@ -219,6 +230,12 @@ impl MailboxModel {
             return true;
         }
         let Some(first) = suspects.first() else { return false };
+        for number in &suspects {
+            let entry = self.entry(*number);
+            if suspects.len() == 1 || entry.crashed_at.is_some() {
+                entry.crashed_at = Some(now);
+            }
+        }
         let has_two_payers = suspects.len() == 1 && self.is_sick(path) && !self.entries[first].has_crashed;
         if has_two_payers {
             self.reach("two payers");

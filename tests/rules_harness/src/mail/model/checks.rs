@@ -3,17 +3,51 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pando_protocol::ids::Path;
+use pando_protocol::ids::{Incarnation, Path};
 use pando_supervision::Command;
-use pando_supervision::mail::{Mailbox, Queues, Slowed, State, Suspicion};
+use pando_supervision::cluster::{Cluster, DownReason, ProcessPhase, Stage};
+use pando_supervision::mail::{Mailbox, Message, Queues, Slowed, State, Suspicion};
 
 use super::{Entry, MailboxModel, Place, hands};
 use crate::rules::payers::Step;
 
 /// A worker that settled nothing for so long gets nothing ahead.
 const STUCK_AFTER: Duration = Duration::from_millis(100);
+const MINUTE: Duration = Duration::from_secs(60);
 
 impl MailboxModel {
+    /// Notes the runs that have become ready in this step.
+    pub(super) fn note_ready_runs(&mut self, step: Step<'_>, mailbox: &Mailbox) {
+        for path in mailbox.workers.keys() {
+            if let Some(run) = ready_run(step.after, path)
+                && ready_run(step.before, path) != Some(run)
+            {
+                self.worked.insert(run, step.now());
+            }
+        }
+    }
+
+    /// Whether a run may get the last attempt of a message that crashed or hung at this time.
+    fn may_get_last_attempt(&self, cluster: &Cluster, worker: &Path, crashed_at: Duration) -> bool {
+        let worked = cluster.run(worker).and_then(|run| self.worked.get(&run.incarnation));
+        let is_on_its_way = |path: &Path| {
+            let is_wanted = cluster.member(path).is_some_and(|one| !one.removed && !one.is_held());
+            is_wanted
+                && cluster.process(path).is_some_and(|process| match &process.phase {
+                    ProcessPhase::Assigned(run) => run.stopping.is_none() && ready_run(cluster, path).is_none(),
+                    ProcessPhase::Pending(_) => true,
+                    ProcessPhase::Down(reason) => *reason == DownReason::Failed && cluster.downtime(path).is_some(),
+                })
+        };
+        worked.is_some_and(|worked| *worked > crashed_at)
+            || (cluster.head.now >= crashed_at + 10 * MINUTE && ready_run(cluster, worker).is_some())
+            || !self
+                .at
+                .iter()
+                .flat_map(|at| cluster.walk(at))
+                .any(|path| is_on_its_way(&path))
+    }
+
     /// Takes over what was handed out, where that was allowed.
     pub(super) fn hand_out(&mut self, step: Step<'_>, mailbox: &Mailbox) -> Result<(), String> {
         let (after, now) = (step.after, step.now());
@@ -51,16 +85,31 @@ impl MailboxModel {
                     "exactly the accused need a sign of life first: {number} is {entry:?}, in {hand:?}"
                 ));
             }
+            let (crashed_at, is_trial) = (entry.crashed_at, mailbox.risky.contains_key(&number));
+            if self.is_last_after_crash(entry)
+                && !is_trial
+                && crashed_at.is_some_and(|at| !self.may_get_last_attempt(after, &hand.worker, at))
+            {
+                return Err(format!(
+                    "{hand:?} has not worked since the crash of {number}: {entry:?}"
+                ));
+            }
             let is_strict = self.slowed(&hand.worker) == Slowed::Everything;
             let crashes = entry.crashes + u32::from(is_strict || entry.crashes > 0);
             let is_last = (is_strict || entry.charged > 0) && self.spec.is_spent(entry.charged + 1, crashes);
             if is_last && (self.is_sick(&hand.worker) || self.has_outage()) {
-                if let Some(last) = self
-                    .last_attempt
-                    .replace(now)
-                    .filter(|last| now < *last + Duration::from_secs(60))
-                {
+                if let Some(last) = self.last_attempt.replace(now).filter(|last| now < *last + MINUTE) {
                     return Err(format!("sick workers get last attempts at {last:?} and at {now:?}"));
+                }
+                if crashed_at.is_some() {
+                    let minutes = [1, 1, 2, 4, 8].get(self.attempts_after_crashes as usize).unwrap_or(&10);
+                    let last = self.last_attempt_after_crash.replace(now);
+                    if last.is_some_and(|last| now < last + *minutes * MINUTE) {
+                        return Err(format!(
+                            "last attempts after crashes at {last:?} and {now:?}, not {minutes} min apart"
+                        ));
+                    }
+                    self.attempts_after_crashes += 1;
                 }
                 self.reach("a last attempt at a sick worker");
             }
@@ -150,7 +199,11 @@ impl MailboxModel {
         let in_doubt = self.workers.get(&hand.worker).is_some_and(|standing| standing.in_doubt);
         if was_accused && in_doubt && !is_in_round {
             let is_last = self.spec.is_spent(entry.charged + 1, entry.crashes + 1);
-            if has_fresh || (is_last && !well.is_empty()) {
+            // A well worker gets nothing while its node is set aside for a trial.
+            let has_trial = entry.tried || !mailbox.queues.risky.is_empty() || !mailbox.risky.is_empty();
+            let is_idle = |path: &Path| self.held_by(path) == 0 && mailbox.searcher.as_ref() != Some(path);
+            let prefers_well = is_last && entry.crashed_at.is_none() && !has_trial;
+            if has_fresh || (prefers_well && well.iter().any(is_idle)) {
                 return Err(format!(
                     "{} is in doubt and retries {number}; new ones: {has_fresh}, well: {well:?}",
                     hand.worker
@@ -192,7 +245,11 @@ impl MailboxModel {
             culprits,
             ..
         } = &mailbox.queues;
-        let is_plain = suspects.is_empty() && risky.is_empty() && culprits.is_empty() && mailbox.risky.is_empty();
+        let is_plain = suspects.is_empty()
+            && risky.is_empty()
+            && culprits.is_empty()
+            && mailbox.risky.is_empty()
+            && !self.is_last_after_crash(entry);
         if entry.last.as_ref() == Some(&hand.worker) && is_plain && !is_sick && !is_in_round {
             let is_idle = |path: &&Path| **path != hand.worker && self.held_by(path) == 0;
             if let Some(other) = well.iter().find(is_idle) {
@@ -230,6 +287,10 @@ impl MailboxModel {
                 return Err(format!(
                     "who pays: {number} is {is:?}, by the model {expected:?}: {trouble:?}"
                 ));
+            }
+            let crashed_at = message.map(Message::crashed_at);
+            if crashed_at.is_some_and(|at| at != entry.crashed_at) {
+                return Err(format!("{number} crashed at {crashed_at:?}, by the model {entry:?}"));
             }
             let is_undecided = message
                 .and_then(|one| one.failure_record.as_ref())
@@ -315,6 +376,14 @@ impl MailboxModel {
         }
         Ok(())
     }
+}
+
+/// The run of a worker, if it has connected and passes its readiness check.
+fn ready_run(cluster: &Cluster, path: &Path) -> Option<Incarnation> {
+    let run = cluster.run(path)?;
+    let worker = cluster.mailbox(&path.parent()?)?.workers.get(path)?;
+    let is_ready = matches!(run.stage, Stage::Ready { .. }) && run.unready.is_none();
+    (is_ready && worker.run.is_some()).then_some(run.incarnation)
 }
 
 /// Workers that were ready and under no suspicion before a step, and are the same after it.

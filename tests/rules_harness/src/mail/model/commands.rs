@@ -50,6 +50,7 @@ impl MailboxModel {
                             Some(_) => Word::Hung { error },
                             None => Word::Failed { error },
                         };
+                        self.note_hang(run, *hand, step.now());
                         self.settle(node, *session, *hand, &word, step);
                     }
                     let is_explained = self.is_explained_by_hang(run, started, exit);
@@ -174,9 +175,9 @@ impl MailboxModel {
                 for (_, entry) in self.entries.iter_mut().filter(|(number, _)| numbers.contains(number)) {
                     entry.delay.take_if(|_| entry.losses < self.spec.max_node_losses.max(2));
                 }
-                self.last_attempt = None;
+                self.allow_last_attempts();
             }
-            Change::Restart(_) => self.last_attempt = None,
+            Change::Restart(_) => self.allow_last_attempts(),
             Change::PurgeWaiting(_) => _ = self.begun.insert(Chore::PurgeWaiting, self.named),
             _ => {}
         }
@@ -225,6 +226,7 @@ impl MailboxModel {
                 losses: 0,
                 tried: false,
                 has_crashed: false,
+                crashed_at: None,
                 returns: 0,
                 accused: false,
                 has_requested_delay: false,
@@ -315,7 +317,8 @@ impl MailboxModel {
         let under_way = |cluster: &Cluster, chore| Some(*cluster.mailbox(at)?.chores.get(&chore)?);
         let awaits = |cluster: &Cluster| cluster.mailbox(at).map(|mailbox| mailbox.awaits_new_version);
         if (awaits(step.before), awaits(step.after)) == (Some(true), Some(false)) {
-            self.last_attempt = None;
+            self.allow_last_attempts();
+            self.attempts_after_crashes = 0;
             if step
                 .before
                 .mailbox(at)
