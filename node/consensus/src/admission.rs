@@ -113,20 +113,23 @@ pub fn is_memory_short(cluster: &Cluster, capacities: &Capacities) -> bool {
 }
 
 /// The command that tells the rules for how many bytes of messages the voters have memory, if that has changed by much.
-/// While the mailboxes hold little, the rules need not know.
+/// While the mailboxes hold little of that, the rules need not know.
 pub fn capacity_command(cluster: &Cluster, capacities: &Capacities) -> Option<Command> {
-    let matters = cluster.head.mail_bytes >= MAX_MAIL_BYTES / 4 || cluster.restore.is_some();
-    if !matters || cluster.head.rules < LARGE_MAILBOXES.since {
+    let held = cluster.head.mail_bytes;
+    let is_restoring = cluster.restore.is_some();
+    if (held < ALWAYS_ADMITTED_BYTES / 2 && !is_restoring) || cluster.head.rules < LARGE_MAILBOXES.since {
         return None;
     }
-    let beside_mail = weight(cluster) - cluster.head.mail_bytes;
+    let beside_mail = weight(cluster) - held;
     let capacity = capacities
         .smallest(cluster)
         .1
         .now
         .saturating_sub(beside_mail)
-        .max(MAX_MAIL_BYTES);
-    (capacity.abs_diff(cluster.mail_capacity()) > capacity / 20).then_some(Command::NoteMailCapacity(capacity))
+        .max(ALWAYS_ADMITTED_BYTES);
+    let recorded = cluster.room_for_mail();
+    let matters = is_restoring || held >= capacity.min(recorded).min(MAX_MAIL_BYTES) / 4;
+    (matters && capacity.abs_diff(recorded) > capacity / 20).then_some(Command::NoteMailCapacity(capacity))
 }
 
 /// The command that drops kept results, if they take more than the memory that the voters have to spare. They are no
@@ -368,6 +371,22 @@ mod tests {
         apply(&mut cluster, Stamp { at, wall: 0 }, command).outcome.unwrap();
         assert_eq!(cluster.result_bytes() / (900 << 10), 2);
         assert_eq!(trim_command(&cluster, &capacities), None);
+    }
+
+    #[test]
+    fn the_state_records_the_small_capacity_at_which_messages_are_refused() {
+        let mut cluster = after(vec![send(2, None), send(3, None)]);
+        let capacities = |limit| Capacities::new("n1".parse().unwrap(), Memory::new(Some(limit)));
+        let note = |cluster: &mut Cluster, limit| {
+            let command = capacity_command(cluster, &capacities(limit)).expect("the capacity has changed");
+            let at = Duration::ZERO;
+            apply(cluster, Stamp { at, wall: 0 }, command).outcome.unwrap();
+            assert_eq!(capacity_command(cluster, &capacities(limit)), None);
+            cluster.head.mail_bytes * 100 / cluster.room_for_mail()
+        };
+        assert!(note(&mut cluster, 64 << 20) >= 80);
+        assert_eq!(cluster.mail_capacity(), MAX_MAIL_BYTES);
+        assert!(note(&mut cluster, 64 << 30) < 10);
     }
 
     #[test]

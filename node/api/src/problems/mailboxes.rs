@@ -45,7 +45,7 @@ pub(super) fn of_mailbox(facts: &Facts<'_>, row: &MailboxRow, workers: TroubledW
 /// All mailboxes share one limit, which they may reach before any of their own.
 pub(super) fn of_all(facts: &Facts<'_>) -> Option<Problem> {
     let bytes = facts.cluster.head.mail_bytes;
-    let capacity = facts.cluster.mail_capacity();
+    let capacity = facts.cluster.room_for_mail();
     let title = "All mailboxes together are running out of room".into();
     Some(
         ProblemKind::MailboxFull

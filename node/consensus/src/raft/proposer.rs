@@ -189,8 +189,9 @@ impl Proposer {
             refuse_other_epochs(epoch, &mut waiting);
             refuse_unreadable(self.published.borrow().cluster.head.rules, &mut waiting);
             self.refuse_without_memory(&mut waiting);
-            // If all commands were refused, no entry is needed.
-            if waiting.is_empty() && !is_tick {
+            let capacity = capacity_command(&self.published.borrow().cluster, &self.capacities);
+            // If all commands were refused, an entry is needed only to record that memory is short.
+            if waiting.is_empty() && !is_tick && capacity.is_none() {
                 continue;
             }
             // Put the command that fires due schedules at the front of the next log entry, so that a waiting spec
@@ -202,7 +203,6 @@ impl Proposer {
             if !others_go_first && let Some(command) = self.scheduled(epoch, self.job_hold(knows_nodes)) {
                 waiting.insert(0, Proposal::new(command, None).0);
             }
-            let capacity = capacity_command(&self.published.borrow().cluster, &self.capacities);
             let note = capacity
                 .or_else(|| trim_command(&self.published.borrow().cluster, &self.capacities))
                 .or_else(|| commit_times.command(&self.published.borrow().cluster));
