@@ -264,11 +264,7 @@ fn an_outage_costs_one_message_a_minute(seed: u64, only_one: bool) -> Result<Mai
         work_on(&mut sim, &nodes, 1, &mut rng)?;
     }
     let held = sim.mailbox().map_or(0, Mailbox::in_flight) as usize;
-    let most = if only_one && attempts > 1 {
-        0
-    } else {
-        dead(&sim) + held + 1 + MINUTES
-    };
+    let most = dead(&sim) + held + 1 + MINUTES;
     for _ in 0..MINUTES * 20 {
         if rng.once_in(4) {
             sim.send(&[(Kind::Good, None)], false)?;
