@@ -21,6 +21,7 @@ mod mass_failover;
 mod members;
 mod nodes;
 mod outages;
+mod pairs;
 mod partition;
 mod poison;
 mod power_cuts;

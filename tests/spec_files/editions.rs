@@ -124,13 +124,64 @@ fn a_wrong_or_useless_recover_is_reported() {
 }
 
 #[test]
-fn edition_4_keeps_the_defaults_of_edition_3() {
-    let spec = |edition: u8| {
-        let text = format!("edition = {edition}\n{CHILD}count = 2\nmailbox = {{}}");
-        toml(&text).unwrap()
+fn edition_4_means_the_same_as_its_defaults_and_so_does_the_printed_spec() {
+    let awaited = "job = true\n[[children]]\nid = 'b'\ncommand = ['b']\nafter = 'a'";
+    let tree = |edition: u8, root: &str, keys: &str| {
+        toml(&format!(
+            "edition = {edition}\nname = 't'\n{root}\n[[children]]\nid = 'a'\ncommand = ['a']\n{keys}"
+        ))
+        .unwrap()
     };
-    assert_eq!(spec(4), spec(3));
-    assert_ne!(spec(4), spec(2));
+    for (short, long) in [
+        ("", ""),
+        ("job = true", "job = true"),
+        (awaited, &format!("retries = 'unlimited'\n{awaited}")),
+        (&format!("retries = 0\n{awaited}"), awaited),
+        (
+            &format!("backoff.cap = '2s'\n{awaited}"),
+            &format!("backoff.cap = '2s'\nretries = 'unlimited'\n{awaited}"),
+        ),
+        (
+            &format!("cron = '@daily'\n{awaited}"),
+            &format!("cron = '@daily'\n{awaited}"),
+        ),
+        ("count = 2", "count = 2\nupdate.resume = true"),
+        ("update.otherwise = 'halt'", "update = {}"),
+        (
+            "update.otherwise = 'revert'",
+            "update = { otherwise = 'revert', resume = true }",
+        ),
+        (
+            "recover.base = '1m'",
+            "recover = { base = '1m', cap = '1m', one_start = true }",
+        ),
+        (
+            "recover.cap = '500ms'",
+            "recover = { base = '500ms', cap = '500ms', one_start = true }",
+        ),
+        ("recover.one_start = false", "recover = { base = '1s', cap = '10s' }"),
+        ("ready.http = ':80/'", "ready = { http = ':80/', every = '10s' }"),
+        (
+            "ready = { http = ':80/', failures = 1 }",
+            "ready = { http = ':80/', every = '10s', failures = 1 }",
+        ),
+        ("ready = { http = ':80/', every = 'never' }", "ready.http = ':80/'"),
+        ("ready.tcp = 80", "ready.tcp = 80"),
+    ] {
+        let spec = tree(4, "", short);
+        assert_eq!(
+            spec,
+            tree(3, "recover = { base = '1s', cap = '10s', one_start = true }", long),
+            "{short}"
+        );
+        assert_eq!(spec, toml(&to_toml(&spec)).unwrap(), "{short}");
+    }
+}
+
+#[test]
+fn a_cron_job_cannot_retry_forever() {
+    let mistake = only_mistake(&format!("{CHILD}cron = '@daily'\nretries = 'unlimited'"));
+    assert!(mistake.what.contains("cannot retry forever"), "{mistake:?}");
 }
 
 #[test]

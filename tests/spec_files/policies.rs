@@ -18,6 +18,7 @@ fn policies_are_kept_under_the_path_of_their_member() {
         healthy_for: Duration::ZERO,
         within: Duration::from_secs(60),
         otherwise: Otherwise::Revert,
+        resume: false,
         extra: 0,
     };
     let expected = TreePolicies {

@@ -187,6 +187,7 @@ fn exits(world: &mut World, path: &Path) {
         unstarted: Vec::new(),
         stderr: None,
         hangs: Vec::new(),
+        is_killed_by_operator: false,
     };
     let number = world
         .sim

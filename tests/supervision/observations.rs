@@ -31,6 +31,7 @@ fn exited(incarnation: Incarnation) -> Observation {
         unstarted: Vec::new(),
         stderr: None,
         hangs: Vec::new(),
+        is_killed_by_operator: false,
     };
     Observation::Exited {
         path: path("/t/a"),
@@ -231,6 +232,7 @@ fn the_largest_numbers_are_taken_like_any_other() {
         unstarted: Vec::new(),
         stderr: Some("\n".repeat(9_999)),
         hangs: Vec::new(),
+        is_killed_by_operator: false,
     };
     let exited = |incarnation, exit| Observation::Exited {
         path: path("/t/a"),

@@ -31,7 +31,7 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 25] = [
+const STORIES: [(&str, Story); 26] = [
     ("fixed_ports", crate::fixed_ports::story),
     ("good_specs", crate::good_specs::story),
     ("avoided_nodes", crate::avoided_nodes::story),
@@ -49,6 +49,7 @@ const STORIES: [(&str, Story); 25] = [
     ("schedules", crate::schedules::story),
     ("policies", policies),
     ("recovery", crate::recovery::story),
+    ("edition_4", crate::edition_4::story),
     ("liveness", super::liveness::story),
     ("on_demand", crate::on_demand::story),
     ("outages", crate::outages::story),

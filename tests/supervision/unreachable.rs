@@ -419,6 +419,7 @@ fn a_repeated_lease_expiry_changes_nothing_and_the_last_report_ends_the_session(
         unstarted: Vec::new(),
         stderr: None,
         hangs: Vec::new(),
+        is_killed_by_operator: false,
     };
     let observation = Observation::Exited {
         path: path("/t/a"),

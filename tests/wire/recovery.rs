@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::cause::CauseChain;
+use pando_protocol::cause::{CauseChain, Exit};
 use pando_protocol::golden::Golden;
 use pando_protocol::ids::Path;
-use pando_protocol::spec::{Recover, RecoverPace, TreePolicies};
+use pando_protocol::spec::job::JobSpec;
+use pando_protocol::spec::{Recover, RecoverPace, TreePolicies, UpdatePolicy};
 use pando_supervision::cluster::{Downtime, DowntimeStage, Member};
 use pando_supervision::state::event_facts::EventFacts;
+use pando_supervision::state::rollouts::Replacement;
 
 use super::added::line;
 
@@ -25,6 +27,7 @@ pub fn compare(golden: &mut Golden) {
             stage,
             due: Some(pause),
             started_afresh: [path()].into(),
+            earlier_tries: 0,
         };
         line(902, |of: Member| of.downtime, Some(Arc::new(downtime)))
     };
@@ -38,6 +41,19 @@ pub fn compare(golden: &mut Golden) {
             downtime(DowntimeStage::Try),
         ],
     );
+    golden.bytes(
+        "Edition4Fields",
+        &[
+            line(1080, |of: JobSpec| of.retries_forever, true),
+            line(1081, |of: UpdatePolicy| of.resume, true),
+            line(1082, |of: RecoverPace| of.one_start, true),
+            line(1083, |of: Exit| of.is_killed_by_operator, true),
+            line(1084, |of: Downtime| of.earlier_tries, 300),
+            line(1085, |of: Replacement| of.was_down, true),
+            line(1086, |of: Replacement| of.has_open_relapse, true),
+        ],
+    );
+    golden.values("UpdateEvents", &[EventFacts::UpdateResumed]);
     golden.values(
         "RecoveryEvents",
         &[

@@ -17,7 +17,7 @@ impl Transition<'_> {
     /// 4. Pools stop workers for planned restarts and moves only after all groups have advanced, because they must know
     ///    how many workers are down.
     /// 5. Rolling updates come next, so that a drain or a restart goes first if a pool can spare a worker. Children
-    ///    that wait for a dependency, and recoveries, are checked at the same time.
+    ///    that wait for a dependency, recoveries and the retries of jobs are checked at the same time.
     /// 6. Events about children without a node come last, so that a child that is placed after all causes no event.
     /// 7. Messages are delivered when the workers no longer change. Delivery starts and stops no child, so it needs no loop.
     /// 8. Specs are judged by the final state.
@@ -38,6 +38,7 @@ impl Transition<'_> {
                 advance_rollouts(self, &changed);
                 advance_dependency_waits(self, &changed);
                 self.advance_recoveries(&changed);
+                self.hasten_retries(&changed);
             } else {
                 break;
             }

@@ -6,6 +6,7 @@ pub mod choice;
 pub(crate) mod colocation;
 pub(crate) mod drained;
 pub(crate) mod exclusion;
+pub mod failed_nodes;
 pub(crate) mod fit;
 pub(crate) mod gathering;
 pub(crate) mod homes;

@@ -1,6 +1,7 @@
 //! Supervision trees: specs, supervisors, restart strategies and the commands of operators.
 
 pub mod archives;
+pub(crate) mod awaited_jobs;
 mod cron_jobs;
 pub(crate) mod dependencies;
 pub(crate) mod diff;
@@ -8,10 +9,12 @@ pub(crate) mod ended_on_purpose;
 pub mod escalation;
 mod exec;
 mod good_specs;
+mod halted_updates;
 pub(crate) mod isolation;
 pub(crate) mod jobs;
 pub(crate) mod left_data;
 mod new_workers;
+mod old_copies;
 pub(crate) mod operators;
 mod recovery;
 pub mod revert;

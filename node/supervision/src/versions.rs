@@ -530,6 +530,26 @@ pub const RESTART_FAILING_WORKERS: RuleChange = RuleChange(RULES_10);
 /// Before, that began when it was full, and the start of a traceback was kept instead of its error.
 pub const SHORT_ERRORS_WHEN_HALF_FULL: RuleChange = RuleChange(RULES_10);
 
+/// In an update, a process that is down keeps its old spec while it waits for a job, or is its pool's last old copy.
+/// Before, it got the new spec at once.
+pub const KEEP_OLD_COPIES: RuleChange = RuleChange(RULES_10);
+
+/// A halted update without old processes is finished once its new ones pass after all.
+/// Before, it stayed halted.
+pub const FINISH_HALTED_UPDATES: RuleChange = RuleChange(RULES_10);
+
+/// The try of a pool's worker prefers another node while a sibling is healthy elsewhere.
+/// Before, it usually returned to the node on which it had failed.
+pub const TRY_ANOTHER_NODE: RuleChange = RuleChange(RULES_10);
+
+/// A spec also loses its good mark if a process crashes three times in its first minute.
+/// Before, only a spent budget took the mark.
+pub const CRASHES_TAKE_GOOD_MARK: RuleChange = RuleChange(RULES_10);
+
+/// Applying a spec runs its failed jobs again, if a child waits for them.
+/// Before, only a change of the job did.
+pub const APPLY_RUNS_FAILED_JOBS: RuleChange = RuleChange(RULES_10);
+
 impl RuleChange {
     /// The first version of the rules that has this change.
     pub fn version(self) -> u32 {

@@ -14,10 +14,9 @@ use crate::types::checksum::Checksum;
 use crate::types::ids::Path;
 use crate::types::package::Mount;
 use crate::types::signal::Signal;
-use crate::types::spec::job::MAX_RETRIES;
 use crate::types::spec::on_demand::MAX_SPAWNED;
 use crate::types::spec::{
-    AutoShutdown, Backoff, CheckHeaders, CheckOptions, ChildSpec, Command, ExitAction, Intensity, IpNetwork,
+    Attempts, AutoShutdown, Backoff, CheckHeaders, CheckOptions, ChildSpec, Command, ExitAction, Intensity, IpNetwork,
     MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER, MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed,
     NetworkCheck, Otherwise, Place, ProcessSpec, ProxyProtocol, Recover, RecoverPace, ResourceLimits, Restart, RunAs,
     ScheduleSpec, ServiceSpec, Strategy, UpdatePolicy, WhenSpent,
@@ -210,7 +209,7 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
         key!("missed_after" => job.schedule.missed_after = duration("1m")),
     ),
     (PROCESSES, key!("timeout" => job.timeout = duration("6h"))),
-    (PROCESSES, key!("retries" => job.retries = integer(0..=MAX_RETRIES))),
+    (PROCESSES, key!("retries" => job.retries = retries())),
     (ALL, key!("update" => update = update())),
     (ALL, key!("after" => after = dependencies())),
     (ALL, key!("when_spent" => when_spent = choice(WHEN_SPENT))),
@@ -239,7 +238,7 @@ pub(super) const READY: &[SpecKey<ReadyKeys>] = &[
     key!("within" => within = duration("10s")),
     key!("interval" => interval = duration("200ms")),
     key!("timeout" => timeout = duration("2s")),
-    key!("every" => every = duration("10s")),
+    key!("every" => every = recheck_pause()),
     key!("failures" => failures = integer(1..=MAX_ATTEMPTS)),
     key!("headers" => headers = headers()),
     key!("accept_4xx" => accept_4xx = boolean()),
@@ -251,12 +250,14 @@ pub(super) const UPDATE: &[SpecKey<UpdatePolicy>] = &[
     key!("within" => within = duration("5m")),
     key!("otherwise" => otherwise = choice(OTHERWISE)),
     key!("extra" => extra = extra()),
+    key!("resume" => resume = boolean()),
 ];
 
 pub(super) const RECOVER: &[SpecKey<RecoverPace>] = &[
     key!("base" => base = duration("5s")),
     key!("cap" => cap = duration("1m")),
     key!("healthy_for" => healthy_for = duration("30s")),
+    key!("one_start" => one_start = boolean()),
 ];
 
 pub(super) const ALIVE: &[SpecKey<AliveKeys>] = &[
@@ -502,7 +503,7 @@ pub(super) struct JobKeys {
     pub job: Option<bool>,
     pub schedule: ScheduleSpec,
     pub timeout: Option<Duration>,
-    pub retries: u32,
+    pub retries: Option<Attempts>,
 }
 
 /// The values of [`INTENSITY`].
@@ -520,6 +521,7 @@ pub(super) struct ReadyKeys {
     pub within: Duration,
     pub interval: Duration,
     pub timeout: Option<Duration>,
+    /// It is also `None` for `"never"`.
     pub every: Option<Duration>,
     pub failures: Option<u32>,
     pub headers: CheckHeaders,

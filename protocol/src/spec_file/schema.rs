@@ -58,7 +58,7 @@ impl SpecSchemas {
         };
         match method {
             "string" | "node_name" | "working_folder" | "checksum" | "port_name" | "ip_address" | "dependency" => text,
-            "duration" => text_like("10s"),
+            "duration" | "recheck_pause" => text_like("10s"),
             "shutdown" => text_like("5s"),
             "memory" | "mailbox_bytes" => text_like("64MiB"),
             "umask" => text_like("027"),
@@ -68,7 +68,7 @@ impl SpecSchemas {
             "signal" | "account" | "http" => either([text, integer]),
             "tcp" => either([text, integer, boolean]),
             "millicores" => either([text, json!({ "type": "number" })]),
-            "attempts" | "crashes" | "node_losses" => either([integer, words(&["unlimited"])]),
+            "attempts" | "crashes" | "retries" | "node_losses" => either([integer, words(&["unlimited"])]),
             "command" | "arguments" | "labels" | "parameters" => list(text),
             "codes" => list(integer),
             "count" => either([integer, words(&["every_node"])]),

@@ -20,6 +20,7 @@ mod defaults;
 mod disconnect;
 mod edition;
 mod edition_3;
+mod edition_4;
 mod files;
 mod health;
 mod images;
@@ -76,6 +77,9 @@ pub(super) fn tree(
     };
     if reader.edition >= Some(3) {
         edition_3::add_defaults(&mut spec, &reader.places);
+    }
+    if reader.edition >= Some(4) {
+        edition_4::add_defaults(&mut spec, &reader.places);
     }
     policies::drop_idle_refusals(&mut spec.policies);
     let mut findings = reader.findings;

@@ -50,6 +50,9 @@ pub struct Exit {
     /// results back, so that no retry runs beside what is left of its handler. An error may be empty to save room.
     #[serde(default, with = "added::ReportedHangs")]
     pub hangs: Vec<(u64, String)>,
+    /// Whether an operator has sent the run a signal that asks it to end, as `pando kill` does.
+    #[serde(default, with = "added::KilledByOperator")]
+    pub is_killed_by_operator: bool,
 }
 
 impl Exit {
@@ -67,6 +70,7 @@ impl Exit {
             limit: None,
             unstarted: Vec::new(),
             hangs: Vec::new(),
+            is_killed_by_operator: false,
         }
     }
 }

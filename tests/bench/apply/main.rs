@@ -479,6 +479,7 @@ impl Bed {
             unstarted: Vec::new(),
             stderr,
             hangs: Vec::new(),
+            is_killed_by_operator: false,
         };
         self.observe_of(text, |path, incarnation| Observation::Exited {
             path,

@@ -8,6 +8,7 @@
 //!
 //! Nothing here uses a clock or the system's randomness: a seed decides the whole run.
 
+pub mod application;
 pub mod copies;
 pub mod coverage;
 pub mod drains;
@@ -21,6 +22,7 @@ pub mod load;
 pub mod names;
 pub mod on_demand;
 pub mod outages;
+pub mod pairs;
 pub mod payers;
 pub mod picture;
 pub mod places;

@@ -188,6 +188,7 @@ pub fn observations() -> Vec<Observation> {
             refused_line: None,
             unstarted: Vec::new(),
             hangs: Vec::new(),
+            is_killed_by_operator: false,
             stderr: Some("boom\n".into()),
         },
         started: vec![299, 300],

@@ -270,6 +270,7 @@ impl Transition<'_> {
             member.delays = 0;
             member.at_cap = 0;
             member.unpaid = 0;
+            self.reset_recovery_pauses(path);
         }
     }
 
@@ -663,6 +664,9 @@ impl Transition<'_> {
                 false => self.start_again_in_place(path, run, &cause, &payer, wait),
             };
         }
+        if self.cluster.has_one_start(path) {
+            return hold_down(self, path, &cause);
+        }
         match self.charge_own(path, &cause) {
             OwnCharge::Passed(cause, _) if self.cluster.is_isolated(path) => hold_down(self, path, &cause),
             OwnCharge::Paid(payer) => self.restart_process(path, run, &cause, payer),
@@ -717,6 +721,7 @@ impl Transition<'_> {
     /// still fits there and the start did not fail.
     fn restart_process(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: String) {
         let wait = self.next_delay(path, cause);
+        self.note_charged_restart(path);
         if let Some(group) = path.parent().filter(|parent| is_group(&self.cluster, parent)) {
             self.note(path, cause, true, payer, group_decision(path, wait));
             self.restart_group(&group, path, wait, true);

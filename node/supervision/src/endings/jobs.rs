@@ -9,7 +9,7 @@ use pando_protocol::timestamp;
 
 use crate::endings::exits::REFUSALS_BEFORE_CHARGE;
 use crate::placement::choice::fits_elsewhere_alone;
-use crate::state::cluster::{DownReason, JobExcuse, Occasion, Process, Run, Stage, StopReason};
+use crate::state::cluster::{Cluster, DownReason, JobExcuse, Occasion, Process, Run, Stage, StopReason};
 use crate::state::dependency_waits::DependencyStage;
 use crate::state::groups::is_taken_down;
 use crate::state::intensity::{delay, pseudo_random};
@@ -17,6 +17,7 @@ use crate::state::queries::is_held_or_removed;
 use crate::state::run_end::RunEnd;
 use crate::state::text::{human, when};
 use crate::state::transition::Transition;
+use crate::tree::awaited_jobs::{hastened_pause, is_missed};
 use crate::tree::ended_on_purpose::is_stopped_before_recovery;
 use crate::tree::jobs::has_new_work;
 
@@ -32,6 +33,20 @@ pub(super) struct JobEnding {
     ran: Option<Duration>,
     /// Whether the run was not to start any more.
     is_dropped: bool,
+    is_killed_by_operator: bool,
+}
+
+/// How often a job may run again after a failure.
+#[derive(Clone, Copy)]
+enum Retries {
+    UpTo(u32),
+    Unlimited,
+}
+
+impl Retries {
+    fn are_spent_by(self, occasion: Occasion) -> bool {
+        matches!(self, Self::UpTo(most) if occasion.failures >= most)
+    }
 }
 
 impl Transition<'_> {
@@ -57,6 +72,7 @@ impl Transition<'_> {
             occasion,
             ran,
             is_dropped,
+            is_killed_by_operator: matches!(over, RunEnd::Exited { exit, .. } if exit.is_killed_by_operator),
         })
     }
 
@@ -72,7 +88,8 @@ impl Transition<'_> {
         let Some(Cause { class, message, .. }) = cause.outermost() else {
             return;
         };
-        let (retries, has_new_work, is_same_kind) = self.adopt_new_spec(path);
+        let (has_new_work, is_same_kind) = self.adopt_new_spec(path);
+        let retries = retries_after(&self.cluster, path, run, ending);
         let unwanted = self.unwanted(path, run);
         let (Some(occasion), Some(ran)) = (ending.occasion, ending.ran) else {
             return match unwanted {
@@ -132,7 +149,7 @@ impl Transition<'_> {
             if !is_cron && !has_new_work && is_stopped_before_recovery(&self.cluster, path) {
                 if has_succeeded {
                     end = Some(DownReason::Finished);
-                } else if run.stopping.is_none_or(is_failure) && occasion.failures >= retries {
+                } else if run.stopping.is_none_or(is_failure) && retries.are_spent_by(occasion) {
                     self.note_failure(path, occasion.time, message);
                     end = Some(DownReason::Failed);
                 }
@@ -165,23 +182,14 @@ impl Transition<'_> {
         if self.job(path).excuse == JobExcuse::Granted {
             self.job(path).excuse = JobExcuse::Used;
         }
-        if !has_succeeded && is_same_kind && !must_not_start && occasion.failures < retries {
-            let failures = occasion.failures + 1;
-            // A run that has timed out counts as unhealthy, and not as a requested stop.
-            let counted = if run.stopping == Some(StopReason::Timeout) {
-                CauseClass::Unhealthy
-            } else {
-                *class
-            };
-            *self.member(path).free_restarts.entry(counted).or_default() += 1;
-            self.job(path).occasion = Some(Occasion { failures, ..occasion });
-            let wait = delay(
-                &self.member(path).backoff,
-                occasion.failures,
-                pseudo_random(path, run.incarnation.0),
+        if !has_succeeded && is_same_kind && !must_not_start && !retries.are_spent_by(occasion) {
+            let (retry, wait) = self.count_retry(path, run, cause, occasion, retries);
+            return self.run_again(
+                path,
+                cause,
+                &format!("{name} {result}; {retry} starts"),
+                wait.max(start_delay),
             );
-            let decision = format!("{name} {result}; retry {failures} of {retries} starts");
-            return self.run_again(path, cause, &decision, wait.max(start_delay));
         }
         self.note(path, cause, false, PAYER.into(), format!("{name} {result}"));
         self.set_down(
@@ -199,9 +207,47 @@ impl Transition<'_> {
         }
     }
 
-    /// Gives a job the spec that was applied during its run. Returns the job's `retries`, whether the new spec calls
-    /// for a new run, and whether the old and new spec agree on having a schedule.
-    fn adopt_new_spec(&mut self, path: &Path) -> (u32, bool, bool) {
+    /// Counts a failed run that a retry follows. Returns the name of that retry for the history, and the pause before it.
+    fn count_retry(
+        &mut self,
+        path: &Path,
+        run: &Run,
+        cause: &CauseChain,
+        occasion: Occasion,
+        retries: Retries,
+    ) -> (String, Duration) {
+        let failures = occasion.failures.saturating_add(1);
+        let (class, message) = cause
+            .outermost()
+            .map_or((CauseClass::Crash, ""), |cause| (cause.class, &cause.message));
+        // A run that has timed out counts as unhealthy, and not as a requested stop.
+        let counted = if run.stopping == Some(StopReason::Timeout) {
+            CauseClass::Unhealthy
+        } else {
+            class
+        };
+        *self.member(path).free_restarts.entry(counted).or_default() += 1;
+        self.job(path).occasion = Some(Occasion { failures, ..occasion });
+        let wait = delay(
+            &self.member(path).backoff,
+            occasion.failures,
+            pseudo_random(path, run.incarnation.0),
+        );
+        if let Retries::UpTo(most) = retries {
+            return (format!("retry {failures} of {most}"), wait);
+        }
+        // No last retry would ever report the failure, so the first run does.
+        if failures == 1 {
+            self.note_failure(path, None, message);
+        }
+        self.job(path).failure = Some(message.to_owned());
+        let hastened = hastened_pause(&self.cluster, path, occasion.failures);
+        (format!("retry {failures}"), hastened.unwrap_or(wait))
+    }
+
+    /// Gives a job the spec that was applied during its run. Returns whether the new spec calls for a new run, and
+    /// whether the old and new spec agree on having a schedule.
+    fn adopt_new_spec(&mut self, path: &Path) -> (bool, bool) {
         let old = self.process(path).spec.clone();
         let is_removed = self.member(path).removed;
         let new = match self.cluster.wanted_spec(path) {
@@ -213,12 +259,7 @@ impl Transition<'_> {
             self.process(path).spec = new.clone();
             self.cluster.update_spread(path);
         }
-        let retries = new.job.as_ref().map_or(0, |job| job.retries);
-        (
-            retries,
-            has_new_work(&old, &new),
-            old.cron().is_some() == new.cron().is_some(),
-        )
+        (has_new_work(&old, &new), old.cron().is_some() == new.cron().is_some())
     }
 
     /// Records that a node failed to start a job, and returns whether another node may try. That try does not count
@@ -252,6 +293,26 @@ impl JobEnding {
             cause.message.push_str(&format!(" after {}", human(ran)));
         }
     }
+}
+
+/// The retries that apply after this run. Unlimited ones end if an operator kills the run, or if a revert has excused
+/// the job. They also end with a timeout, because a run that hangs may hold locks, unless a child misses the job.
+fn retries_after(cluster: &Cluster, path: &Path, run: &Run, ending: JobEnding) -> Retries {
+    let Some((process, spec)) = cluster
+        .process(path)
+        .and_then(|one| Some((one, one.spec.job.as_ref()?)))
+    else {
+        return Retries::UpTo(0);
+    };
+    if !spec.retries_forever {
+        return Retries::UpTo(spec.retries);
+    }
+    let is_excused = process.job.as_ref().is_some_and(|job| job.excuse != JobExcuse::None);
+    let has_timed_out = run.stopping == Some(StopReason::Timeout);
+    if ending.is_killed_by_operator || is_excused || (has_timed_out && !is_missed(cluster, path)) {
+        return Retries::UpTo(0);
+    }
+    Retries::Unlimited
 }
 
 /// Whether a run that is stopped for this reason has failed, so that `retries` applies. Otherwise the run counts as

@@ -2,7 +2,8 @@
 //!
 //! A node must have the required labels and enough free slots, for the child and for all children colocated with it.
 //! The nodes that qualify are ranked by these criteria, which never exclude a node: being the destination of a planned
-//! move, no failed start since the child last started, free fixed ports, no late beats, no penalty of the node, preferred
+//! move, no failed start since the child last started, free fixed ports, no recent failure of a tried child, no late
+//! beats, no penalty of the node, preferred
 //! labels, the child's penalty for failed starts there, `spread`, fewest workers of the same pool, fewest children, and
 //! the node's name. A planned move accepts only a node with free fixed ports.
 //! A child that has filled the disk of a node stays there, if that node qualifies.
@@ -14,6 +15,7 @@ use pando_protocol::ids::{NodeName, Path, SessionId};
 
 use crate::placement::colocation::colocation;
 use crate::placement::exclusion::exclusion;
+use crate::placement::failed_nodes::failed_nodes;
 use crate::placement::fit::{crowds, has_room, is_its_node, obstacle, rank, suits, takes};
 use crate::placement::ports::WantedPorts;
 use crate::placement::trials::best_for_trial;
@@ -112,9 +114,11 @@ fn choose_node(view: CachedView<'_>, path: &Path, taken: TakenPorts) -> Result<(
         Some(colocation) if colocation.is_open() => colocation.to_come.as_slice(),
         Some(_) | None => &[process],
     };
+    let failed = failed_nodes(cluster, path);
     let mut best = None;
     for ((name, node), crowd) in nodes.into_iter().zip(crowds) {
         let mut rank = rank(cluster, name, node, all, crowd);
+        rank.last_failure = failed.iter().rposition(|failed| *failed == name);
         rank.lacks_port = ports.are_taken_on(name);
         // Keep the best node that can take the child. `fits` compares labels, which is slow, so it is called only for a
         // node that ranks better than the best so far.
@@ -321,6 +325,7 @@ pub(crate) fn can_stay(view: CachedView<'_>, path: &Path, run: &Run) -> bool {
     can_return(view, path, &run.node, run.session)
         && !(is_drained(view.cluster, &run.node) && could_leave())
         && !finds_its_port_elsewhere(view, path, &run.node)
+        && !view.cluster.must_yield_to_new_worker(path)
 }
 
 /// Whether another child has a fixed port of this child on `here`, and placement would choose a node without that clash.

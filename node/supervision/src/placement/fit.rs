@@ -87,6 +87,8 @@ pub(crate) struct Rank {
     pub has_refused: bool,
     /// Whether another child has one of the fixed ports there. The caller sets this.
     pub lacks_port: bool,
+    /// How recently a child that is tried again has failed there, if it has. The caller sets this.
+    pub last_failure: Option<usize>,
     /// After an outage all nodes are avoided, so a late one needs a rank of its own.
     pub is_late: bool,
     pub is_avoided: bool,
@@ -121,6 +123,7 @@ pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Proc
         is_avoided: node.is_avoided(cluster.head.now),
         preferred: std::cmp::Reverse(preferred),
         lacks_port: false,
+        last_failure: None,
         penalty,
         crowd,
         children: children + incoming,

@@ -13,6 +13,7 @@ use crate::state::cluster::{Cluster, DownReason, Member};
 use crate::state::policies::{has_succeeded, last_class};
 use crate::state::queries::is_held_or_removed;
 use crate::state::subtree::{entries_within, upwards};
+use crate::state::text::human;
 use crate::state::turns::{update_policy, wishes};
 use crate::tree::revert::spec_to_restore;
 
@@ -54,6 +55,16 @@ pub fn deployment(cluster: &Cluster, path: &Path) -> Option<Deployment> {
             deployment.failure = deployment
                 .failure
                 .or_else(|| upwards(at).find(is_held).map(|held| stopped(&held)));
+        }
+        if let Some(pause) = cluster.retry_pause(at) {
+            let cause = member.last_cause().map(ToString::to_string).unwrap_or_default();
+            deployment.failure.get_or_insert_with(|| {
+                format!(
+                    "the job {at} has failed: {cause}; Pando runs it again in {}, and goes on with this spec once it \
+                     succeeds; `pando stop {at}` ends the retries",
+                    human(pause)
+                )
+            });
         }
         let has_ended = matches!(member.down_reason(), Some(DownReason::Finished | DownReason::Rule));
         let is_bad = || {

@@ -110,6 +110,7 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
         }
         EventFacts::SpareAdded => format!("{path} is added as a spare worker, so that another one can stop"),
         EventFacts::SpareRemoved => format!("the spare worker {path} is no longer needed"),
+        EventFacts::UpdateResumed => format!("the update of {path} goes on, because its new processes are healthy now"),
         EventFacts::JobRun => format!("{path} was run by an operator"),
         EventFacts::JobPaused => format!("the schedule of {path} was paused by an operator"),
         EventFacts::JobResumed => format!("the schedule of {path} was resumed by an operator"),

@@ -250,6 +250,10 @@ pub(super) fn story(cluster: &Cluster, path: &Path, member: &Member, now: &str) 
         ""
     };
     let gives_up = match job.active {
+        true if spec.retries_forever => format!(
+            "only if you kill or stop it, or if a run times out while all children that wait for it are healthy{}",
+            limit.unwrap_or_default()
+        ),
         true => format!(
             "after {runs}{until}; its tree keeps running{}",
             limit.unwrap_or_default()

@@ -204,7 +204,8 @@ pub(super) fn add_outlook(cluster: &Cluster, path: &Path, rows: &[TreeRow], sett
     } else {
         let below = rows
             .iter()
-            .filter(|row| row.state == State::Failed)
+            // An update that has not halted still replaces the old copies that it has kept.
+            .filter(|row| row.state == State::Failed && !cluster.rollouts.was_down(&row.path))
             .map(|row| row.path.clone());
         settled.stuck = below.chain(upwards(path)).find_map(|at| failed_for_good(cluster, &at));
         let convicted = || {

@@ -173,6 +173,8 @@ pub enum EventFacts {
         /// The id of the message.
         id: String,
     },
+    /// The failed processes of a halted update have passed after all.
+    UpdateResumed,
 }
 
 /// Why a worker is no longer sick. Variants are only ever appended.
@@ -217,6 +219,7 @@ impl EventFacts {
             Self::DowntimeEnded { .. } => EventKind::RecoveryFinished,
             Self::DowntimeCancelled => EventKind::RecoveryCancelled,
             Self::StartedAfresh { .. } | Self::MarkerRenewed { .. } => EventKind::ChildStartedAfresh,
+            Self::UpdateResumed => EventKind::UpdateStarted,
             Self::JobRun => EventKind::MemberStarted,
             Self::CommandExecuted { .. } => EventKind::CommandExecuted,
             Self::JobPaused => EventKind::JobPaused,

@@ -148,6 +148,12 @@ impl Rate {
         }
     }
 
+    /// The number of occurrences from the second of `time` on, as far as they are still known.
+    pub fn since(&self, time: Duration) -> u32 {
+        let recent = self.buckets.iter().filter(|(then, _)| *then >= time.as_secs());
+        recent.fold(0, |sum, (_, count)| sum.saturating_add(*count))
+    }
+
     /// The number of occurrences in the last 60 s.
     pub fn per_minute(&self, now: Duration) -> u32 {
         let second = now.as_secs();

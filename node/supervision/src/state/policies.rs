@@ -9,9 +9,10 @@ use pando_protocol::spec::{Intensity, TreePolicies, WhenSpent, Work};
 use crate::state::cluster::{Body, Cluster, Member, Run, Stage};
 use crate::state::groups::is_group;
 use crate::state::queries::is_finished;
-use crate::state::rollouts::Replacement;
+use crate::state::rollouts::{CRASH_LOOP, Replacement, ReplacementStage};
 use crate::state::subtree::{ByText, upwards, within};
 use crate::state::turns::{old_worker, pool_of};
+use crate::versions::KEEP_OLD_COPIES;
 
 impl Cluster {
     pub(crate) fn policies(&self, path: &Path) -> Option<&TreePolicies> {
@@ -122,7 +123,7 @@ impl Cluster {
     }
 
     /// Whether a member fails without escalating to its supervisor. That is so if it has `when_spent = "hold"`, if it
-    /// runs a version that is still being rolled out, or if its pool is being restarted one worker at a time.
+    /// runs a version that is still being rolled out, if it was down when its update began, or if its pool is being restarted one worker at a time.
     pub fn is_isolated(&self, path: &Path) -> bool {
         let policy = self
             .policies(path)
@@ -130,7 +131,23 @@ impl Cluster {
         let holds = matches!(policy, Some((_, WhenSpent::Hold)));
         (holds && path.parent().is_some_and(|parent| !is_group(self, &parent)))
             || self.rollouts.is_unproven(path)
+            || self.rollouts.was_down(path)
             || self.is_tried_by_a_restart(path)
+    }
+
+    /// Whether this is an old copy that keeps crashing, and a new worker of its pool waits for the room that it may hold.
+    pub fn must_yield_to_new_worker(&self, path: &Path) -> bool {
+        let is_old = matches!(self.rollouts.stage(path), Some(ReplacementStage::Outdated { .. }));
+        if !is_old || !self.follows(KEEP_OLD_COPIES) {
+            return false;
+        }
+        let keeps_crashing = self.member(path).is_some_and(|member| member.delays >= CRASH_LOOP);
+        let Some(pool) = pool_of(self, path).filter(|_| keeps_crashing) else {
+            return false;
+        };
+        let scope = &self.rollouts.processes()[path].scope;
+        let mut new = self.rollouts.queues()[scope].on_probation.iter();
+        new.any(|(_, other)| other.is_within(pool) && self.pending_at(other).is_some())
     }
 
     /// Whether the worker is a temporary extra worker (`update.extra`), or its pool is in a rolling restart. Its

@@ -11,6 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::subtree::entries_within;
 
+/// A rolling update fails if one process fails this many times after it had been healthy for long enough. Each failure
+/// gives the process a new deadline, so the update might never end without this limit.
+pub const MAX_RELAPSES: u32 = 3;
+/// After this many crashes in a row, a process does not wait until the rolling update reaches it.
+pub(crate) const CRASH_LOOP: u32 = 3;
+
 /// All unfinished rolling updates.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollouts {
@@ -59,6 +65,12 @@ pub struct Replacement {
     /// spec was applied.
     #[serde(default, with = "added::ExcusedDependencies")]
     pub excused: BTreeSet<Path>,
+    /// Whether the process was down when the update began, but has kept its old spec. See `tree/old_copies.rs`.
+    #[serde(default, with = "added::WasDown")]
+    pub was_down: bool,
+    /// Whether the last of the `relapses` is forgiven if an old process of the pool fails before this one passes again.
+    #[serde(default, with = "added::OpenRelapse")]
+    pub has_open_relapse: bool,
 }
 
 impl Replacement {
@@ -73,6 +85,8 @@ impl Replacement {
             old_run: None,
             unready_runs: 0,
             excused: BTreeSet::new(),
+            was_down: false,
+            has_open_relapse: false,
         }
     }
 }
@@ -168,6 +182,27 @@ impl Rollouts {
     pub fn is_unproven(&self, path: &Path) -> bool {
         self.stage(path)
             .is_some_and(|stage| !matches!(stage, ReplacementStage::Outdated { is_unproven: false, .. }))
+    }
+
+    /// Whether a process has kept its old spec although it was down when its update began.
+    pub fn was_down(&self, path: &Path) -> bool {
+        self.processes
+            .get(path)
+            .is_some_and(|one| one.was_down && matches!(one.stage, ReplacementStage::Outdated { .. }))
+    }
+
+    /// Whether a process has failed so often after it had passed that its update cannot go on by itself.
+    pub fn is_over_for_good(&self, scope: &Path) -> bool {
+        entries_within(&self.processes, scope).any(|(_, one)| one.scope == *scope && one.relapses >= MAX_RELAPSES)
+    }
+
+    /// Whether this update has halted, and goes on or finishes once its failed processes pass after all.
+    pub fn goes_on_by_itself(&self, scope: &Path) -> bool {
+        let Some((rollout, queues)) = self.scopes.get(scope).zip(self.queues.get(scope)) else {
+            return false;
+        };
+        let may_resume = || rollout.policy.resume && !self.is_over_for_good(scope);
+        rollout.halted.is_some() && !queues.on_probation.is_empty() && (queues.outdated.is_empty() || may_resume())
     }
 
     pub(crate) fn set_scope(&mut self, scope: &Path, rollout: Option<Rollout>) {

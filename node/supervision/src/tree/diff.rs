@@ -13,6 +13,7 @@ use crate::state::cluster::{Body, Cluster, DownReason, Member, Node, Process, Pr
 use crate::state::queries::is_held_or_removed;
 use crate::state::spec_change::Compared;
 use crate::state::subtree::{upwards, within};
+use crate::tree::awaited_jobs::add_failed_jobs;
 use crate::tree::jobs::{keeps_spec, restarts_job};
 use crate::tree::rollout_plan::{RolloutPlan, ensure_old_versions_stay, plan_rollouts};
 use crate::tree::specs::SpecOrigin;
@@ -71,6 +72,9 @@ pub(crate) fn compare(
         .filter(|current| current.policies != spec.policies)
     {
         compare_policies(current, spec, &mut found);
+    }
+    if origin == SpecOrigin::Apply {
+        add_failed_jobs(cluster, spec, &mut found);
     }
     Ok((found, plan))
 }
@@ -613,7 +617,8 @@ fn job_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>) {
     push_if(keys, old_times.missed != new_times.missed, "missed");
     push_if(keys, old_times.missed_after != new_times.missed_after, "missed_after");
     push_if(keys, old.timeout != new.timeout, "timeout");
-    push_if(keys, old.retries != new.retries, "retries");
+    let [old_retries, new_retries] = [&old, &new].map(|job| (job.retries, job.retries_forever));
+    push_if(keys, old_retries != new_retries, "retries");
     let only_becomes_job = keys.len() == earlier;
     push_if(keys, only_becomes_job, "job");
 }

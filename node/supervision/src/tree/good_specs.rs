@@ -21,7 +21,10 @@ use crate::state::spec_watch::{FIRST_MINUTE, SpecWatch};
 use crate::state::subtree::{entries_within, within};
 use crate::state::transition::Transition;
 use crate::state::turns::unfinished;
-use crate::versions::REVERT_TO_GOOD_SPEC;
+use crate::versions::{CRASHES_TAKE_GOOD_MARK, REVERT_TO_GOOD_SPEC};
+
+/// One or two crashes of a process may be an accident.
+const CRASHES_OF_A_BAD_SPEC: u32 = 3;
 
 impl Transition<'_> {
     /// Gives a fresh chance to the current spec, which has just been applied or restored. A good spec stays good.
@@ -56,6 +59,19 @@ impl Transition<'_> {
                 watch.whole_since = None;
                 watch.has_failed = true;
             });
+        }
+    }
+
+    /// Takes the mark too if a process keeps crashing, although its budget lasts.
+    pub(crate) fn note_charged_restart(&mut self, path: &Path) {
+        if !self.cluster.follows(CRASHES_TAKE_GOOD_MARK) {
+            return;
+        }
+        let watch = self.cluster.current_spec(&path.tree()).and_then(|kept| kept.watch);
+        if let Some(since) = watch.and_then(|watch| watch.whole_since)
+            && self.member(path).rate.since(since) >= CRASHES_OF_A_BAD_SPEC
+        {
+            self.note_spent_budget(path);
         }
     }
 

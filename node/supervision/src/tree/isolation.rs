@@ -17,7 +17,12 @@ pub(crate) fn hold_down(change: &mut Transition<'_>, path: &Path, cause: &Arc<Ca
         Some(_) => "fails, and is tried again after a pause; its siblings keep running".into(),
         None => "stays down as failed; its siblings keep running".into(),
     };
-    change.conclude(path, cause, true, "its own budget, which is spent".into(), decision);
+    let payer = if change.cluster.has_one_start(path) {
+        "its try, which is one start"
+    } else {
+        "its own budget, which is spent"
+    };
+    change.conclude(path, cause, true, payer.into(), decision);
     change.note_spent_budget(path);
     change.set_down(path, DownReason::Failed);
     if change.plan_recovery(path) {

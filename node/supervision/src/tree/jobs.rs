@@ -84,6 +84,9 @@ impl Transition<'_> {
     }
 
     pub(super) fn begin_occasion(&mut self, path: &Path, time: Option<u64>, after: Duration) {
+        if self.cluster.retry_pause(path).is_some() {
+            self.stop_waiting(path);
+        }
         let job = self.job(path);
         job.occasion = Some(Occasion { time, failures: 0 });
         job.start = JobStart::Usual;
@@ -214,6 +217,7 @@ pub(super) fn obstacle(cluster: &Cluster, path: &Path) -> Option<JobObstacle> {
         _ if is_held_or_removed(cluster, path) => Some(JobObstacle::Stopped),
         _ if !goes_on(cluster, path) => Some(JobObstacle::SupervisorDown),
         ProcessPhase::Assigned(run) if !run.awaits_dependency() => Some(JobObstacle::Running),
+        ProcessPhase::Pending(_) if cluster.retry_pause(path).is_some() => None,
         ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) => Some(JobObstacle::Waiting),
         ProcessPhase::Down(DownReason::Finished | DownReason::Failed) => None,
         ProcessPhase::Down(_) => Some(JobObstacle::Postponed),

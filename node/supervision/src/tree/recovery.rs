@@ -82,6 +82,18 @@ impl Transition<'_> {
         }
     }
 
+    /// Lets the pauses begin anew, because a run of this process has been ready for its `backoff.reset_after`.
+    pub(crate) fn reset_recovery_pauses(&mut self, process: &Path) {
+        let around = self.cluster.downtimes_around(process).into_iter();
+        let own = around.filter(|(_, downtime)| downtime.culprit == *process && downtime.stage == DowntimeStage::Try);
+        for (path, mut downtime) in Vec::from_iter(own.map(|(path, downtime)| (path, downtime.clone()))) {
+            if self.cluster.recovery_of(&path).is_some_and(|pace| pace.one_start) {
+                downtime.earlier_tries = downtime.tries;
+                self.cluster.set_downtime(&path, Some(downtime));
+            }
+        }
+    }
+
     /// Handles the timer of a downtime.
     pub(crate) fn end_stage_of_downtime(&mut self, path: &Path) {
         self.count_work(CHILD);
@@ -136,9 +148,10 @@ impl Transition<'_> {
     fn begin_pause(&mut self, path: &Path, cause: Arc<CauseChain>, pace: RecoverPace) {
         let known = self.cluster.downtime(path);
         let tries = known.map_or(0, |known| known.tries);
+        let earlier_tries = known.map_or(0, |known| known.earlier_tries);
         let pause = delay(
             &pace.pauses(),
-            tries,
+            tries - earlier_tries,
             pseudo_random(path, self.cluster.head.next_incarnation),
         );
         let facts = match known {
@@ -161,6 +174,7 @@ impl Transition<'_> {
             stage: DowntimeStage::Pause,
             due: Some(self.now() + pause),
             started_afresh: BTreeSet::new(),
+            earlier_tries,
         };
         self.cluster.set_downtime(path, Some(downtime));
         self.report(path, None, facts);
@@ -182,7 +196,9 @@ impl Transition<'_> {
 fn end_of_stage(cluster: &Cluster, path: &Path, pace: RecoverPace) -> Option<Duration> {
     let downtime = cluster.downtime(path)?;
     let longest = match downtime.stage {
-        DowntimeStage::Pause if may_start(cluster, path) => pace.pauses().longest(downtime.tries),
+        DowntimeStage::Pause if may_start(cluster, path) => {
+            pace.pauses().longest(downtime.tries - downtime.earlier_tries)
+        }
         DowntimeStage::Pause => return None,
         DowntimeStage::Try if is_quiet(cluster, path, &downtime.culprit) => pace.healthy_for,
         DowntimeStage::Try if was_charged(cluster, &downtime.culprit) => return None,

@@ -71,7 +71,8 @@ fn is_done(member: &Member) -> bool {
     member.process().is_some_and(Process::has_finished) && has_succeeded(member)
 }
 
-fn plain_jobs(spec: &TreeSpec) -> BTreeMap<Path, &ProcessSpec> {
+/// The jobs of a spec that have no schedule.
+pub(super) fn plain_jobs(spec: &TreeSpec) -> BTreeMap<Path, &ProcessSpec> {
     let jobs = spec
         .children()
         .into_iter()

@@ -12,15 +12,13 @@ use pando_protocol::spec::{ChildSpec, ProcessSpec, SupervisorSpec, TreeSpec, Upd
 use crate::state::cluster::{Cluster, DownReason, Member};
 use crate::state::policies::{has_succeeded, nearest_policy};
 use crate::state::queries::{goes_on, is_finished};
-use crate::state::rollouts::{Replacement, ReplacementStage, Rollout};
+use crate::state::rollouts::{CRASH_LOOP, Replacement, ReplacementStage, Rollout};
 use crate::state::subtree::{entries_within, upwards};
 use crate::tree::diff::{affects_placement, own_keys};
+use crate::tree::old_copies::{last_copy, may_return};
+use crate::tree::reverted_jobs::plain_jobs;
 use crate::tree::specs::SpecOrigin;
 use crate::versions::{CONVERSION_IS_NO_GROWTH, EXCUSE_OLD_VERSIONS};
-
-/// After this many crashes in a row, a process gets the new spec at once, instead of waiting until the rolling update
-/// reaches it.
-const CRASH_LOOP: u32 = 3;
 
 /// The rolling updates of one tree after a new spec.
 #[derive(Default)]
@@ -55,6 +53,7 @@ pub(crate) fn plan_rollouts(
         differences: differences.iter_mut().map(|one| (one.path.clone(), one)).collect(),
         queued: BTreeSet::new(),
         binding: binding_supervisors(spec, &children),
+        jobs: plain_jobs(spec).into_keys().collect(),
         plan: RolloutPlan::default(),
     };
     for (path, child) in &children {
@@ -185,6 +184,8 @@ struct RolloutPlanner<'a> {
     /// are left out of the list of changes that the user sees.
     queued: BTreeSet<Path>,
     binding: BTreeSet<Path>,
+    /// The jobs of the new spec that have no schedule.
+    jobs: BTreeSet<Path>,
     plan: RolloutPlan,
 }
 
@@ -224,7 +225,12 @@ impl RolloutPlanner<'_> {
             deadline: cluster.head.now + policy.within,
             passes: None,
         };
+        let is_revert = matches!(self.origin, SpecOrigin::Revert(_));
+        let awaits_job = self.awaits_job(at);
+        let last_copy = last_copy(cluster, &paths, new).cloned();
         for path in paths {
+            let is_spared =
+                !is_revert && (awaits_job || last_copy.as_ref() == Some(&path)) && may_return(cluster, &path);
             let former = cluster.rollouts.stage(&path);
             let is_queued = is_same && matches!(former, Some(ReplacementStage::Outdated { .. }));
             let difference = self.differences.remove(&path).filter(|one| is_queued || is_risky(one));
@@ -239,7 +245,7 @@ impl RolloutPlanner<'_> {
                     .process(&path)
                     .filter(|old| self.may_keep(&path, &old.spec, new))
                 {
-                    Some(old) if is_queued || (old.spec != *new && !self.is_useless(&path)) => {
+                    Some(old) if is_queued || (old.spec != *new && (is_spared || !self.is_useless(&path))) => {
                         one.at_once = Some(policy.at_once);
                         if is_queued
                             && cluster
@@ -248,7 +254,7 @@ impl RolloutPlanner<'_> {
                         {
                             self.queued.insert(path.clone());
                         }
-                        let is_reverted = !is_queued && matches!(self.origin, SpecOrigin::Revert(_));
+                        let is_reverted = !is_queued && is_revert;
                         Some(self.keep_back(&path, &old.spec, is_reverted || cluster.rollouts.is_unproven(&path)))
                     }
                     Some(_) | None if one.what == DifferenceKind::Changed => self.carry_over(&path, on_probation),
@@ -266,11 +272,26 @@ impl RolloutPlanner<'_> {
             if stage == on_probation && is_stopped && self.origin != SpecOrigin::Scale {
                 stage = ReplacementStage::Passed;
             }
-            self.add_process(path, stage, scope, policy);
+            let was_down = is_spared || cluster.rollouts.was_down(&path);
+            self.add_process(path, stage, was_down, scope, policy);
         }
     }
 
-    fn add_process(&mut self, path: Path, stage: ReplacementStage, scope: &Path, policy: UpdatePolicy) {
+    /// Whether the new version of this child will wait for a job that has not succeeded for the new spec.
+    fn awaits_job(&self, child: &Path) -> bool {
+        let after = &self.spec.policies.after;
+        upwards(child).filter_map(|at| after.get(&at)).flatten().any(|needed| {
+            let starts_anew = self
+                .differences
+                .get(needed)
+                .is_some_and(|one| one.what != DifferenceKind::Changed);
+            let is_job =
+                self.jobs.contains(needed) || (self.cluster.is_job(needed) && !self.cluster.is_cron_job(needed));
+            is_job && (starts_anew || !self.cluster.is_available(needed))
+        })
+    }
+
+    fn add_process(&mut self, path: Path, stage: ReplacementStage, was_down: bool, scope: &Path, policy: UpdatePolicy) {
         let former = if self.origin == SpecOrigin::Scale {
             Some(&self.cluster.rollouts)
         } else {
@@ -288,7 +309,9 @@ impl RolloutPlanner<'_> {
         });
         let order = u32::try_from(self.plan.processes.len()).unwrap_or(u32::MAX);
         let mut replacement = Replacement::new(scope.clone(), order, stage);
+        replacement.was_down = was_down && matches!(stage, ReplacementStage::Outdated { .. });
         if let Some(known) = former.and_then(|former| former.processes().get(&path)) {
+            replacement.has_open_relapse = known.has_open_relapse;
             replacement.relapses = known.relapses;
             replacement.unready_runs = known.unready_runs;
         }

@@ -26,24 +26,23 @@ use crate::state::agenda::FollowUp;
 use crate::state::cluster::{Cluster, DownReason, Hold, Member, Run, Stage};
 use crate::state::policies::{has_succeeded, last_class};
 use crate::state::queries::is_to_run;
-use crate::state::rollouts::{Replacement, ReplacementStage, Rollout};
+use crate::state::rollouts::{MAX_RELAPSES, Replacement, ReplacementStage, Rollout};
 use crate::state::steps::{CHILD, NEXT_STEP};
 use crate::state::subtree::{entries_within, upwards, within};
 use crate::state::text::{human, quantity};
 use crate::state::transition::Transition;
 use crate::state::turns::{busy_workers, pool_of};
+use crate::tree::halted_updates::{forgive_relapses, has_failing_old_process, look_again, watch_halted};
 use crate::tree::isolation::start_if_wanted;
 use crate::tree::new_workers::{doubts_in_words, is_doubtful_worker, only_rejects};
+use crate::tree::old_copies::{awaits_new_worker, still_down};
 use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::rollout_plan::RolloutPlan;
 use crate::versions::{
-    AUTOMATIC_FOLLOW_UPS, COUNT_UNREADY_RUNS, DEADLINE_AFTER_OLD_RUN, FINISHED_STAYS_PASSED, TAKE_TURNS,
-    UPDATE_AWAITS_LIVENESS,
+    AUTOMATIC_FOLLOW_UPS, COUNT_UNREADY_RUNS, DEADLINE_AFTER_OLD_RUN, FINISH_HALTED_UPDATES, FINISHED_STAYS_PASSED,
+    TAKE_TURNS, UPDATE_AWAITS_LIVENESS,
 };
 
-/// A rolling update fails if one process fails this many times after it had been healthy for long enough. Each failure
-/// gives the process a new deadline, so the update might never end without this limit.
-const MAX_RELAPSES: u32 = 3;
 /// An update fails if this many runs of one process end in a row before they are ready.
 const MAX_UNREADY: u32 = 3;
 /// The interval at which an update polls for conditions that do not wake it, such as a dependency that is down or a
@@ -156,9 +155,23 @@ pub(crate) fn advance_rollouts(change: &mut Transition<'_>, changed: &BTreeSet<P
 }
 
 /// Replaces as many processes as the update's policy allows. Returns when to check the update again, or `None` if it
-/// has finished or halted.
+/// has finished, or only a change of a process can let it go on.
 fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
     let now = change.now();
+    let wake = watch_halted(change, scope);
+    let Some(policy) = running(&change.cluster, scope).map(|rollout| rollout.policy) else {
+        return wake;
+    };
+    // These have nothing to lose, so they do not wait for their turn.
+    for path in still_down(&change.cluster, scope) {
+        if change.is_step_over() {
+            return Some(now + NEXT_STEP);
+        }
+        if change.cluster.missing_for_update(&path).is_none() && !awaits_new_worker(&change.cluster, &path) {
+            replace(change, &path, policy);
+            change.count_work(CHILD);
+        }
+    }
     loop {
         let policy = running(&change.cluster, scope)?.policy;
         let queues = change.cluster.rollouts.queues().get(scope)?;
@@ -180,7 +193,7 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
                 return watched.into_iter().map(|(due, _)| due).chain([now + RECHECK]).min();
             }
             (_, Some(next)) => {
-                if !has_turn(change, &next, policy) {
+                if awaits_new_worker(&change.cluster, &next) || !has_turn(change, &next, policy) {
                     let watched = change
                         .cluster
                         .rollouts
@@ -387,11 +400,12 @@ fn review(change: &mut Transition<'_>, path: &Path) {
         return;
     };
     let Some(rollout) = running(&change.cluster, &replacement.scope).cloned() else {
-        return;
+        return look_again(change, path);
     };
     let failure = judge(&change.cluster, path, &mut replacement, rollout.policy);
     let scope = replacement.scope.clone();
     change.cluster.records().rollouts.set_process(path, replacement);
+    forgive_relapses(change, path);
     if let Some(what) = failure {
         let last = change
             .cluster
@@ -414,19 +428,25 @@ fn review(change: &mut Transition<'_>, path: &Path) {
             }
             None => String::new(),
         };
+        let is_outage = rollout.policy.resume && has_failing_old_process(&change.cluster, path);
         fail(
             change,
             &scope,
             rollout,
             format!("{path} {what}{excuse}{evidence}"),
-            excuse.is_empty(),
+            excuse.is_empty() && !is_outage,
         );
     }
 }
 
 /// Updates the stage of a process in its rolling update from the health of its run. Returns the reason if the process
 /// makes the update fail.
-fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: UpdatePolicy) -> Option<String> {
+pub(super) fn judge(
+    cluster: &Cluster,
+    path: &Path,
+    replacement: &mut Replacement,
+    policy: UpdatePolicy,
+) -> Option<String> {
     let now = cluster.head.now;
     let healthy = cluster.healthy_run(path).map(|run| run.incarnation);
     // Ignore a member that is being removed. While a process turns into a pool or back, the member at this path is
@@ -451,7 +471,10 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
                 None | Some(CauseClass::Stopped | CauseClass::NodeLost)
             );
             let is_excused = cluster.missing_dependency(path).is_some();
-            replacement.relapses += u32::from(!is_excused && (is_unhealthy || (has_ended && has_crashed)));
+            let is_outage = policy.resume && has_failing_old_process(cluster, path);
+            let counts = !is_excused && !is_outage && (is_unhealthy || (has_ended && has_crashed));
+            replacement.relapses += u32::from(counts);
+            replacement.has_open_relapse = counts && policy.resume;
             replacement.stage = ReplacementStage::OnProbation {
                 deadline: now + policy.within,
                 passes: None,
@@ -485,6 +508,7 @@ fn judge(cluster: &Cluster, path: &Path, replacement: &mut Replacement, policy: 
             }
             if has_finished || passes.is_some_and(|(_, at)| at <= now) {
                 replacement.stage = ReplacementStage::Passed;
+                replacement.has_open_relapse = false;
             } else if *deadline <= now {
                 let check = cluster.process(path).and_then(|process| process.spec.alive.as_ref());
                 let is_too_rare =
@@ -546,6 +570,18 @@ fn fail(change: &mut Transition<'_>, scope: &Path, rollout: Rollout, why: String
         None,
         format!("the update of {scope} has halted: {why}"),
     );
+    if change.cluster.follows(FINISH_HALTED_UPDATES) {
+        let on_probation = change
+            .cluster
+            .rollouts
+            .queues()
+            .get(scope)
+            .into_iter()
+            .flat_map(|all| &all.on_probation);
+        change
+            .agenda
+            .add_each(FollowUp::AdvanceWaits, on_probation.map(|(_, path)| path.clone()));
+    }
     let tree = scope.tree();
     let is_new = !rollout.is_revert && change.cluster.current_spec(&tree).is_some_and(|kept| !kept.is_complete);
     if rollout.policy.otherwise == Otherwise::Halt || !is_new || !may_revert {

@@ -113,9 +113,22 @@ impl Transition<'_> {
             || unfinished_update(cluster, pool)
                 .is_some_and(|scope| running(cluster, scope).is_some() && !waits_for_job(cluster, pool));
         let spec = spec_of_spares(cluster, pool);
+        // A halted update can go on only if its failed spare worker stays. But other planned work needs an old one.
+        let is_awaited = |spare: &Path| {
+            cluster.rollouts.processes().get(spare).is_some_and(|part| {
+                cluster
+                    .rollouts
+                    .scopes()
+                    .get(&part.scope)
+                    .is_some_and(|rollout| rollout.policy.resume)
+                    && cluster.rollouts.goes_on_by_itself(&part.scope)
+                    && !turns.waiting(pool).any(is_regular)
+                    && goes_on(cluster, pool)
+            })
+        };
         let is_of_use = |spare: &Path| {
             let has_version = cluster.process(spare).map(|process| &process.spec) == spec;
-            (stands_in && cluster.run(spare).is_some_and(Run::serves)) || (has_work && has_version)
+            (stands_in && cluster.run(spare).is_some_and(Run::serves)) || (has_work && has_version) || is_awaited(spare)
         };
         let useless: Vec<Path> = spares.into_iter().filter(|spare| !is_of_use(spare)).cloned().collect();
         for spare in useless {

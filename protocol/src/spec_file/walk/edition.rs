@@ -50,30 +50,32 @@ impl SpecReader<'_> {
             Some(ElementValue::Table(entries)) => entries.iter().any(|entry| entry.key == key),
             _ => false,
         };
-        let cap = if is_written("cap") {
-            old.cap
-        } else {
-            old.base.clamp(JOB_CAP, MAX_BACKOFF)
-        };
-        let base = if is_written("base") {
-            old.base
-        } else {
-            cap.clamp(old.base, JOB_BASE)
-        };
-        let jitter = if is_written("jitter") { old.jitter } else { JOB_JITTER };
-        self.by_edition(
-            old,
-            Backoff {
-                base,
-                cap,
-                jitter,
-                ..old
-            },
-        )
+        self.by_edition(old, job_backoff(old, is_written))
     }
 
     fn by_edition<T: PartialEq>(&mut self, old: T, new: T) -> T {
         self.has_old_defaults |= self.edition.is_none() && old != new;
         if self.edition >= Some(2) { new } else { old }
+    }
+}
+
+/// The backoff of a job with retries, from edition 2 on. `old` has the written keys and the defaults of edition 1.
+pub(super) fn job_backoff(old: Backoff, is_written: impl Fn(&str) -> bool) -> Backoff {
+    let cap = if is_written("cap") {
+        old.cap
+    } else {
+        old.base.clamp(JOB_CAP, MAX_BACKOFF)
+    };
+    let base = if is_written("base") {
+        old.base
+    } else {
+        cap.clamp(old.base, JOB_BASE)
+    };
+    let jitter = if is_written("jitter") { old.jitter } else { JOB_JITTER };
+    Backoff {
+        base,
+        cap,
+        jitter,
+        ..old
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::super::document::{Element, ElementValue, KeyValue};
 use super::super::keys::{self, AliveKeys, MemberKeys, ReadyKeys};
 use super::super::values::{SpecReader, TableEntries};
+use super::edition_4;
 use crate::types::spec::{CheckHeaders, LivenessCheck, LivenessSpec, NetworkCheck, Ready, ReadyOptions, Recheck};
 
 impl SpecReader<'_> {
@@ -33,7 +34,17 @@ impl SpecReader<'_> {
             return Some(());
         }
         let entry = self.only_check(element, fields, "ready", earlier)?;
-        if let (Some(failures), None) = (fields.entry("failures"), fields.entry("every")) {
+        let repeats_by_default = self.edition >= Some(4) && entry.key == "http" && fields.get("every").is_none();
+        let every = if repeats_by_default {
+            Some(edition_4::READY_EVERY)
+        } else {
+            every
+        };
+        let has_wrong_pause = self.findings.len() > earlier;
+        if let Some(failures) = fields.entry("failures")
+            && every.is_none()
+            && !(has_wrong_pause && fields.get("every").is_some())
+        {
             let what =
                 "failures counts the checks of a child that is ready: add every, or set within to limit the start";
             self.refuse(&failures.key_span, what);
@@ -71,6 +82,14 @@ impl SpecReader<'_> {
             accept_4xx,
         };
         Some(())
+    }
+
+    /// Reads `ready.every`. The inner value is `None` for `"never"`.
+    pub fn recheck_pause(&mut self, element: &Element) -> Option<Option<Duration>> {
+        match &element.value {
+            ElementValue::Text(word) if word == "never" => Some(None),
+            _ => self.duration(element, "10s").map(Some),
+        }
     }
 
     pub fn alive(&mut self, element: &Element, member: &mut MemberKeys) -> Option<()> {

@@ -1,10 +1,11 @@
 //! The keys `job` and `cron`, and the keys that only jobs have.
 
+use super::super::document::{Element, ElementValue};
 use super::super::keys::MemberKeys;
 use super::super::values::{SpecReader, TableEntries};
 use crate::spec_file::cron::{BadCron, CronTimes};
-use crate::types::spec::Restart;
-use crate::types::spec::job::JobSpec;
+use crate::types::spec::job::{JobSpec, MAX_RETRIES};
+use crate::types::spec::{Attempts, Restart};
 
 /// The keys that mean nothing without `cron`.
 const OF_SCHEDULES: [&str; 3] = ["zone", "missed", "missed_after"];
@@ -20,6 +21,16 @@ pub(in crate::spec_file) fn is_job_key(name: &str) -> bool {
 }
 
 impl SpecReader<'_> {
+    /// Reads the key `retries`.
+    pub fn retries(&mut self, element: &Element) -> Option<Attempts> {
+        match element.value {
+            ElementValue::Text(_) if self.number(element).is_none() => {
+                self.choice(element, &[("unlimited", Attempts::Unlimited)])
+            }
+            _ => self.integer(element, 0..=MAX_RETRIES).map(Attempts::Limited),
+        }
+    }
+
     /// Makes a child with `cron` or `job = true` a job. `is_readable` says whether its keys were read without a mistake.
     pub fn complete_job(&mut self, fields: TableEntries<'_>, member: &mut MemberKeys, is_readable: bool) {
         let cron = fields.get("cron");
@@ -74,16 +85,21 @@ impl SpecReader<'_> {
         if fields.get("restart").is_none() {
             member.restart = Restart::Temporary;
         }
-        if keys.retries > 0 {
+        let (retries, retries_forever) = match keys.retries {
+            Some(Attempts::Limited(retries)) => (retries, false),
+            Some(Attempts::Unlimited) => (0, true),
+            None => (0, false),
+        };
+        if retries > 0 || retries_forever {
             member.backoff = self.job_backoff_by_edition(member.backoff, fields);
         }
         let schedule = cron.map(|_| keys.schedule);
         let timeout = keys.timeout;
-        let retries = keys.retries;
         member.process.job = Some(Box::new(JobSpec {
             schedule,
             timeout,
             retries,
+            retries_forever,
             ..JobSpec::default()
         }));
     }

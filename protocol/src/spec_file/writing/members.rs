@@ -162,12 +162,14 @@ fn policies(
                     within,
                     otherwise,
                     extra,
+                    resume,
                 }: UpdatePolicy| {
         let times = [("healthy_for", time(healthy_for)), ("within", time(within))];
         [
             ("at_once", at_once.into()),
             ("otherwise", word(otherwise)),
             ("extra", extra.into()),
+            ("resume", resume.into()),
         ]
         .into_iter()
         .chain(times)
@@ -184,7 +186,12 @@ fn policies(
     let recover = recover.get(at).map(|policy| match policy {
         Recover::Never => "never".into(),
         Recover::After(pace) => {
-            json!({ "base": time(pace.base), "cap": time(pace.cap), "healthy_for": time(pace.healthy_for) })
+            let mut keys =
+                json!({ "base": time(pace.base), "cap": time(pace.cap), "healthy_for": time(pace.healthy_for) });
+            if pace.one_start {
+                keys["one_start"] = true.into();
+            }
+            keys
         }
     });
     vec![
@@ -401,10 +408,12 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
                 .as_ref()
                 .map_or_else(|| vec![("job", true.into())], schedule),
         );
-        keys.extend([
-            ("timeout", job.timeout.map(time).into()),
-            ("retries", (job.retries > 0).then_some(job.retries).into()),
-        ]);
+        let retries = match job.retries {
+            _ if job.retries_forever => attempts(Attempts::Unlimited),
+            0 => Value::Null,
+            most => most.into(),
+        };
+        keys.extend([("timeout", job.timeout.map(time).into()), ("retries", retries)]);
     }
     keys
 }

@@ -300,6 +300,15 @@ fields! {
     // Hangs: 1040 to 1049.
     1040 ReportedHangs: Detail since 10, "the errors of the handlers that have hung";
 
+    // Edition 4: 1080 to 1099.
+    1080 UnlimitedRetries: Demand since 10, "edition 4 or retries = \"unlimited\"";
+    1081 ResumeKey: Demand since 10, "edition 4 or the spec key update.resume";
+    1082 OneStartKey: Demand since 10, "edition 4 or the spec key recover.one_start";
+    1083 KilledByOperator: Detail since 10, "whether an operator has killed a run";
+    1084 EarlierTries: Detail since 10, "the tries that no longer lengthen a pause";
+    1085 WasDown: Detail since 10, "whether an outdated process was down when its update began";
+    1086 OpenRelapse: Detail since 10, "whether a relapse may still be forgiven";
+
     // Problems: 1050 to 1059.
     1050 ProblemAffects: Detail since 10, "the subjects that a problem affects";
 

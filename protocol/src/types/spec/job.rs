@@ -31,6 +31,9 @@ pub struct JobSpec {
     /// was paused. The cluster fills this in too.
     #[serde(default, with = "added::DroppedStart")]
     pub is_dropped: bool,
+    /// Whether a failed run is repeated until one succeeds. This is `retries = "unlimited"`, and replaces `retries`.
+    #[serde(default, with = "added::UnlimitedRetries")]
+    pub retries_forever: bool,
 }
 
 impl ProcessSpec {

@@ -62,6 +62,9 @@ pub struct UpdatePolicy {
     /// How many additional workers a pool starts before it stops an old one for a planned change, such as an update.
     #[serde(default, with = "added::ExtraWorkers")]
     pub extra: u32,
+    /// Whether a halted update goes on by itself once its failed processes pass after all.
+    #[serde(default, with = "added::ResumeKey")]
+    pub resume: bool,
 }
 
 impl Default for UpdatePolicy {
@@ -74,6 +77,7 @@ impl Default for UpdatePolicy {
             within,
             otherwise: Otherwise::Halt,
             extra: 0,
+            resume: false,
         }
     }
 }

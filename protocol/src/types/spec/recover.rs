@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::check::Written;
 use super::{Backoff, MAX_BACKOFF, MIN_BACKOFF};
+use crate::types::added;
 
 /// A pause is shortened by up to this percentage, so that the members that failed together do not return together.
 const JITTER: u8 = 20;
@@ -29,6 +30,10 @@ pub struct RecoverPace {
     pub cap: Duration,
     /// A try has succeeded once the process that caused the failure has been healthy for this long. Default 30 s.
     pub healthy_for: Duration,
+    /// Whether the try of a held process is one start instead of a fresh budget. The pauses then begin at `base` again
+    /// once a run has been ready for `backoff.reset_after`.
+    #[serde(default, with = "added::OneStartKey")]
+    pub one_start: bool,
 }
 
 impl Default for RecoverPace {
@@ -37,6 +42,7 @@ impl Default for RecoverPace {
             base: Duration::from_secs(5),
             cap: Duration::from_secs(60),
             healthy_for: Duration::from_secs(30),
+            one_start: false,
         }
     }
 }

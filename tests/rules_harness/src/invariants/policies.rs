@@ -47,9 +47,9 @@ pub(super) fn updates_and_gates_lose_nothing(cluster: &Cluster) -> Result<(), Br
         .rollouts
         .scopes()
         .iter()
-        .find(|(_, one)| one.halted.is_some() == one.wake.is_some())
+        .find(|(_, one)| one.halted.is_none() && one.wake.is_none())
     {
-        return Err(format!("the update of {scope} must either have halted or have a timer"));
+        return Err(format!("the update of {scope} must have halted or have a timer"));
     }
     for (tree, all) in &cluster.spec_history {
         let current = all.iter().filter(|kept| kept.is_current).map(|kept| &kept.spec);
@@ -76,7 +76,20 @@ pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Res
         let (Some(old), Some(rollout)) = (before.rollouts.stage(path), before.rollouts.scopes().get(&new.scope)) else {
             return Err(format!("{path} joins an update without a new spec"));
         };
-        if rollout.halted.is_some() && old != new.stage {
+        let is_watched = after.head.rules >= 10
+            && (rollout.policy.resume
+                || !before
+                    .rollouts
+                    .processes()
+                    .iter()
+                    .any(|(at, one)| one.scope == new.scope && is_outdated(before, at)));
+        let has_resumed = rollout.policy.resume
+            && after
+                .events
+                .since(before.head.next_event)
+                .any(|event| event.kind.as_str() == "update_started");
+        let is_replaced = is_outdated(before, path) && !is_outdated(after, path);
+        if rollout.halted.is_some() && old != new.stage && (!is_watched || (is_replaced && !has_resumed)) {
             return Err(format!(
                 "{path} goes from {old:?} to {:?} in a halted update",
                 new.stage
@@ -98,12 +111,16 @@ pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Res
             one.scope == new.scope
                 && matches!(one.stage, ReplacementStage::OnProbation { .. })
                 && !had_passed
+                && !before.rollouts.was_down(other)
                 && !is_new_spare(before, after, other)
         });
-        if is_outdated(before, path)
-            && !is_outdated(after, path)
-            && on_probation.count() > rollout.policy.at_once as usize
-        {
+        // A process that was down when the update began needs no turn, unless it has recovered.
+        let has_nothing_to_lose = before.rollouts.was_down(path)
+            && (before.healthy_run(path).is_none()
+                || after
+                    .run(path)
+                    .is_none_or(|run| run.stage == Stage::Assigned || run.fails_a_check()));
+        if is_replaced && !has_nothing_to_lose && on_probation.count() > rollout.policy.at_once as usize {
             return Err(format!(
                 "{path} is replaced while {} others are on probation",
                 rollout.policy.at_once

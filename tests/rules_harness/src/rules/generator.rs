@@ -574,6 +574,7 @@ impl Generator {
                     unstarted: Vec::new(),
                     stderr: None,
                     hangs: Vec::new(),
+                    is_killed_by_operator: false,
                 };
                 Observation::Exited {
                     path,

@@ -39,6 +39,11 @@ pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
 
 /// The command with which a leader moves each schedule that is due on by one time.
 pub fn due_command(sim: &Sim) -> Option<Command> {
+    due_command_every(sim, PERIOD)
+}
+
+/// Like [`due_command`], if every schedule has a time every `period` milliseconds.
+pub fn due_command_every(sim: &Sim, period: u64) -> Option<Command> {
     let timetable = &sim.cluster.timetable;
     let step = |(_, id): &(u64, _)| {
         let from = timetable.schedules[id].position.clone();
@@ -48,7 +53,7 @@ pub fn due_command(sim: &Sim) -> Option<Command> {
         };
         let to = SchedulePosition {
             handled,
-            next: NextTime::At((handled / PERIOD + 1) * PERIOD),
+            next: NextTime::At((handled / period + 1) * period),
             failed_at: 0,
         };
         ScheduleStep {

@@ -162,6 +162,7 @@ impl Load {
             unstarted: Vec::new(),
             stderr: None,
             hangs: Vec::new(),
+            is_killed_by_operator: false,
         };
         let incarnation = self.run(child).incarnation;
         self.report(

@@ -12,6 +12,7 @@ use pando_supervision::check::colocated_by;
 use pando_supervision::cluster::{
     Cluster, DownReason, Group, JobStart, Member, Node, Pending, ProcessPhase, Run, Stage, StopReason, SupervisorPhase,
 };
+use pando_supervision::placement::failed_nodes::failed_nodes;
 use pando_supervision::{Applied, Command, Done, Event, EventKind};
 
 use super::payers::Step;
@@ -387,7 +388,7 @@ fn fits(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         && node.too_old_for(&process.spec).is_none()
 }
 
-fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> ([bool; 4], i64, u32, [usize; 3]) {
+fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> ([usize; 5], i64, u32, [usize; 3]) {
     let Some(process) = cluster.process(path) else {
         return Default::default();
     };
@@ -429,11 +430,13 @@ fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         .keys()
         .filter(|other| destination(cluster, other) == Some(name))
         .count();
+    let failed = failed_nodes(cluster, path);
     let is_last = [
-        process.refused_by.contains(name),
-        rival_on(cluster, path, name).is_some(),
-        node.is_late,
-        node.is_avoided(cluster.head.now),
+        process.refused_by.contains(name).into(),
+        rival_on(cluster, path, name).is_some().into(),
+        failed.iter().rposition(|one| *one == name).map_or(0, |at| at + 1),
+        node.is_late.into(),
+        node.is_avoided(cluster.head.now).into(),
     ];
     (
         is_last,

@@ -169,7 +169,7 @@ fn draw_policies(rng: &mut SeededRng, cluster: &Cluster, spec: &mut TreeSpec) {
                     healthy_for: ms([0, 50, 200][rng.below(3)]),
                     within: ms([1_000, 5_000][rng.below(2)]),
                     otherwise: [Otherwise::Halt, Otherwise::Revert][rng.below(2)],
-                    extra: 0,
+                    ..UpdatePolicy::default()
                 };
                 update.insert(path.clone(), policy);
             }

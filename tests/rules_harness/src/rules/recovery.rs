@@ -1,7 +1,9 @@
-//! The random sequences of the other features, with the keys `recover` and `update = false` added to their specs.
+//! The random sequences of the other features, with `recover`, `update = false` and the keys of edition 4 added to their specs.
+
+use std::sync::Arc;
 
 use pando_protocol::ids::Path;
-use pando_protocol::spec::{Recover, RecoverPace, TreeSpec};
+use pando_protocol::spec::{Recover, RecoverPace, SupervisorSpec, TreeSpec, Work};
 use pando_supervision::cluster::Supervisor;
 
 use super::picture::picture;
@@ -66,5 +68,35 @@ pub(super) fn draw_keys(rng: &mut SeededRng, spec: &mut TreeSpec) {
             Recover::After(pace)
         };
         spec.policies.recover.insert(path, policy);
+    }
+    if rng.once_in(2) {
+        add_keys_of_edition_4(spec);
+    }
+}
+
+fn add_keys_of_edition_4(spec: &mut TreeSpec) {
+    for policy in spec.policies.recover.values_mut() {
+        if let Recover::After(pace) = policy {
+            pace.one_start = true;
+        }
+    }
+    spec.policies
+        .update
+        .values_mut()
+        .for_each(|policy| policy.resume = true);
+    retry_jobs_forever(&mut spec.root);
+}
+
+fn retry_jobs_forever(supervisor: &mut SupervisorSpec) {
+    for child in &mut supervisor.children {
+        match &mut child.work {
+            Work::Supervisor(below) => retry_jobs_forever(below),
+            Work::Process(process) if process.cron().is_none() => {
+                if let Some(job) = &mut Arc::make_mut(process).job {
+                    job.retries_forever = true;
+                }
+            }
+            Work::Process(_) | Work::Pool(_) => {}
+        }
     }
 }

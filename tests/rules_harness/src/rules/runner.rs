@@ -99,6 +99,12 @@ impl LocalRun {
             .copied()
     }
 
+    /// The value of a variable in its spec, or an empty text.
+    pub fn variable(&self, name: &str) -> String {
+        let value = self.spec.as_ref().and_then(|spec| spec.env.get(name));
+        value.cloned().unwrap_or_default()
+    }
+
     fn on_disconnect(&self) -> OnDisconnect {
         self.spec.as_ref().map_or(OnDisconnect::Stop, |spec| spec.on_disconnect)
     }
@@ -522,6 +528,7 @@ impl Runner {
             unstarted: Vec::new(),
             stderr: stderr.map(str::to_owned),
             hangs: Vec::new(),
+            is_killed_by_operator: false,
         };
         run.has_crashed = run.state == Local::Running;
         run.state = Local::Over;

@@ -54,6 +54,8 @@ pub struct Sim {
     pub announces_versions: bool,
     /// Whether the run of a job succeeds at once if its machine behaves.
     pub jobs_succeed: bool,
+    /// Whether commands are only applied. A long story then fits into a debug build.
+    pub skips_checks: bool,
     removal_waits: RemovalWaits,
     next_nonce: u64,
     /// Whether a tree has had a policy or a job. The ledger knows only plain budgets, so the invariants of policies replace them.
@@ -69,6 +71,9 @@ impl Sim {
         };
         self.log.push((stamp, command.clone()));
         self.run_guards();
+        if self.skips_checks {
+            return Ok(apply(&mut self.cluster, stamp, command));
+        }
         let is_due = next_deadline(&self.cluster).is_some_and(|due| due <= self.now);
         if !is_due {
             return self.checked(stamp, command);

@@ -26,6 +26,9 @@ use crate::children::notify::MAX_EXTENSION;
 use crate::children::probe::{CheckResult, ProbeRequest};
 use crate::messages::{ChildEvent, KillReason, Remains, RunReport};
 
+/// The signals with which an operator asks a process to end. A program may use the others for its own purposes.
+const ENDING_SIGNALS: [&str; 4] = ["SIGTERM", "SIGKILL", "SIGINT", "SIGQUIT"];
+
 /// An event that a run reacts to.
 #[derive(Debug)]
 pub enum RunInput {
@@ -133,6 +136,8 @@ pub struct RunRules {
     is_oom_victim: bool,
     /// Whether an operator has sent SIGTERM to the run.
     terminated_by_operator: bool,
+    /// Whether an operator has sent any signal that asks the run to end.
+    killed_by_operator: bool,
     /// The last lines of standard error, once the output is read. That may be before the run's end.
     stderr: Option<String>,
     actions: Vec<RunAction>,
@@ -212,6 +217,7 @@ impl RunRules {
             latest_kill: None,
             is_oom_victim: false,
             terminated_by_operator: false,
+            killed_by_operator: false,
             stderr: None,
             actions: Vec::new(),
         }
@@ -539,6 +545,7 @@ impl RunRules {
     fn signal(&mut self, signal: Signal) {
         if self.living_process().is_some() {
             self.terminated_by_operator |= signal == Signal::TERM;
+            self.killed_by_operator |= ENDING_SIGNALS.iter().any(|name| Signal::named(name) == Some(signal));
             self.actions.push(RunAction::Signal(signal));
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_protocol::added;
 use pando_protocol::cause::CauseChain;
 use pando_protocol::ids::Path;
 use pando_protocol::spec::{RecoverPace, Restart};
@@ -30,6 +31,9 @@ pub struct Downtime {
     pub due: Option<Duration>,
     /// The supervisors below the member that an operator has started during this try. They start all their children.
     pub started_afresh: BTreeSet<Path>,
+    /// The tries that no longer lengthen the pause, because a run has been ready for long enough since.
+    #[serde(default, with = "added::EarlierTries")]
+    pub earlier_tries: u32,
 }
 
 /// The two stages between which a [`Downtime`] alternates.
@@ -63,6 +67,15 @@ impl Cluster {
         self.downtimes_around(supervisor)
             .iter()
             .any(|(_, downtime)| !is_afresh(downtime))
+    }
+
+    /// Whether the member is in a try that its next failure ends.
+    pub fn has_one_start(&self, path: &Path) -> bool {
+        self.downtime(path)
+            .is_some_and(|downtime| downtime.stage == DowntimeStage::Try)
+            && self.process(path).is_some()
+            && self.recovery_of(path).is_some_and(|pace| pace.one_start)
+            && self.is_isolated(path)
     }
 
     /// The times with which a member would recover. A job or another temporary child never does.

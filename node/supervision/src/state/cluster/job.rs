@@ -31,7 +31,7 @@ pub struct JobState {
     pub failure: Option<String>,
     /// The number of successful runs.
     pub succeeded: u64,
-    /// The number of times that the job has failed with no retry left.
+    /// The number of times that the job has failed with no retry left, or has begun its unlimited retries.
     pub failed: u64,
     /// The number of scheduled times that were skipped.
     pub skipped: u64,
@@ -144,6 +144,23 @@ impl Cluster {
         };
         jobs.retain(|job| self.is_job(job));
         jobs
+    }
+
+    /// Whether the member is a job with unlimited retries that has failed, and waits for its retry or runs it.
+    pub fn is_retried_forever(&self, path: &Path) -> bool {
+        self.process(path).is_some_and(|process| {
+            process.spec.job.as_ref().is_some_and(|job| job.retries_forever)
+                && process.occasion().is_some_and(|occasion| occasion.failures > 0)
+        })
+    }
+
+    /// The rest of the pause of such a job, if it is in one.
+    pub fn retry_pause(&self, path: &Path) -> Option<Duration> {
+        if !self.is_retried_forever(path) {
+            return None;
+        }
+        let left = self.pending_at(path)?.not_before.saturating_sub(self.head.now);
+        (!left.is_zero()).then_some(left)
     }
 
     /// Whether the member is a job that has failed after a revert, and blocks nothing.

@@ -12,7 +12,7 @@ use crate::state::subtree::{entries_within, upwards};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Links {
     /// For each dependency, the members whose `after` names it.
-    dependents: OrdMap<Path, OrdSet<Path>>,
+    pub(crate) dependents: OrdMap<Path, OrdSet<Path>>,
     /// The templates with a child on every node.
     pub on_every_node: OrdSet<Path>,
 }

@@ -43,6 +43,10 @@ impl Check {
         }
         self.count(at, "retries", job.retries, 0..=MAX_RETRIES);
         let Some(schedule) = &job.schedule else { return };
+        if job.retries_forever {
+            let what = "a cron job cannot retry forever, because it would skip its later times: write a number";
+            self.refuse(at, "retries", what);
+        }
         if let Some((key, what)) = schedule.mistake() {
             self.refuse(at, key, what);
         } else if !schedule.payload.is_empty() {

@@ -81,6 +81,7 @@ impl RunRules {
             refused_line: remains.refused,
             unstarted: remains.unstarted,
             hangs,
+            is_killed_by_operator: self.killed_by_operator || self.terminated_by_operator,
             stderr: Some(stderr),
         };
         // Any started message may have caused the exit. If the node ended the worker, it knows which are to blame.

@@ -1,0 +1,52 @@
+//! Lets the try of a worker, or the retry of a job, prefer another node than those on which it has failed.
+//!
+//! The node that a failed child has left is often the emptiest one. If only that node cannot run the program, each try
+//! would return there.
+
+use pando_protocol::cause::CauseClass;
+use pando_protocol::ids::{NodeName, Path};
+
+use crate::state::cluster::{Cluster, DowntimeStage};
+use crate::state::subtree::entries_within;
+use crate::state::turns::pool_of;
+use crate::versions::TRY_ANOTHER_NODE;
+
+/// Only this many of the newest endings count, because older ones probably had another cause.
+const ENDINGS: usize = 8;
+/// The search for a healthy sibling ends after this many, so that a try costs little in a large pool.
+const SIBLINGS: usize = 100;
+
+/// The nodes that this child should leave for last, ordered from the oldest failure to the newest.
+pub fn failed_nodes<'c>(cluster: &'c Cluster, path: &Path) -> Vec<&'c NodeName> {
+    let Some(member) = cluster.member(path) else {
+        return Vec::new();
+    };
+    let is_tried = cluster.follows(TRY_ANOTHER_NODE)
+        && member
+            .downtime
+            .as_ref()
+            .is_some_and(|downtime| downtime.stage == DowntimeStage::Try);
+    if !is_tried && !cluster.is_retried_forever(path) {
+        return Vec::new();
+    }
+    let recent = &member.history[member.history.len().saturating_sub(ENDINGS)..];
+    let causes = recent.iter().filter_map(|entry| entry.cause.innermost());
+    let timed_out = |class| cluster.is_job(path) && class == CauseClass::Stopped;
+    let failures = causes.filter(|cause| cause.class.is_failure() || timed_out(cause.class));
+    let nodes = Vec::from_iter(failures.filter_map(|cause| cause.node.as_ref()));
+    if is_tried
+        && !nodes
+            .last()
+            .is_some_and(|last| has_healthy_sibling_elsewhere(cluster, path, last))
+    {
+        return Vec::new();
+    }
+    nodes
+}
+
+fn has_healthy_sibling_elsewhere(cluster: &Cluster, worker: &Path, node: &NodeName) -> bool {
+    pool_of(cluster, worker).is_some_and(|pool| {
+        let mut siblings = entries_within(&cluster.members, pool).take(SIBLINGS);
+        siblings.any(|(path, _)| cluster.healthy_run(path).is_some_and(|run| run.node != *node))
+    })
+}

@@ -1,0 +1,100 @@
+//! Keeps the old version of processes that are down when an update begins. See `docs/supervision-details.md#turns`.
+//!
+//! Such a process has nothing to lose, so it usually gets the new spec at once. But an outage may be the cause, and the
+//! old version then returns with its end. So the process keeps its spec in two cases:
+//!
+//! - The new version could not start anyway, because it waits for a job.
+//! - It is the last old copy of its pool, and no new one is ready yet.
+
+use pando_protocol::ids::Path;
+use pando_protocol::spec::ProcessSpec;
+
+use crate::state::cluster::{Cluster, DownReason};
+use crate::state::queries::{goes_on, is_held_or_removed};
+use crate::state::rollouts::{CRASH_LOOP, ReplacementStage};
+use crate::state::subtree::entries_within;
+use crate::state::turns::{on_probation, pool_of};
+use crate::versions::KEEP_OLD_COPIES;
+
+/// Whether a process is down or keeps crashing in a version that has worked, and nobody has ended it on purpose.
+pub(super) fn may_return(cluster: &Cluster, path: &Path) -> bool {
+    let Some(member) = cluster.member(path) else {
+        return false;
+    };
+    let is_in_trouble = match member.down_reason() {
+        None | Some(DownReason::Supervisor) => {
+            member.delays >= CRASH_LOOP || member.downtime.is_some() || !goes_on(cluster, path)
+        }
+        Some(DownReason::Failed) => true,
+        Some(DownReason::Finished | DownReason::Rule | DownReason::Held) => false,
+    };
+    cluster.follows(KEEP_OLD_COPIES)
+        && is_in_trouble
+        && cluster.healthy_run(path).is_none()
+        && !cluster.rollouts.is_unproven(path)
+        && !is_held_or_removed(cluster, path)
+}
+
+/// The worker that keeps its old spec if none of these `workers` of a pool is healthy.
+pub(super) fn last_copy<'w>(cluster: &Cluster, workers: &'w [Path], new: &ProcessSpec) -> Option<&'w Path> {
+    let pool = pool_of(cluster, workers.get(1)?)?;
+    if has_healthy_worker(cluster, pool) {
+        return None;
+    }
+    workers
+        .iter()
+        .rfind(|path| may_return(cluster, path) && has_ports_of(cluster, path, new))
+}
+
+/// Whether an outdated worker is the last old copy of its pool, and must wait until a new one is ready.
+pub(super) fn awaits_new_worker(cluster: &Cluster, path: &Path) -> bool {
+    let Some(pool) = pool_of(cluster, path).filter(|_| cluster.follows(KEEP_OLD_COPIES)) else {
+        return false;
+    };
+    let is_old_copy = |path: &Path| {
+        let stage = cluster.rollouts.stage(path);
+        matches!(stage, Some(ReplacementStage::Outdated { is_unproven: false, .. }))
+    };
+    let outdated = &cluster.rollouts.queues()[&cluster.rollouts.processes()[path].scope].outdated;
+    let mut others = outdated.iter().map(|(.., other)| other).filter(|other| *other != path);
+    is_old_copy(path)
+        && cluster.healthy_run(path).is_none()
+        && !is_held_or_removed(cluster, path)
+        && !others.any(|other| other.is_within(pool) && is_old_copy(other))
+        && on_probation(cluster, pool).next().is_some()
+        && !has_healthy_worker(cluster, pool)
+        && cluster
+            .wanted_spec(path)
+            .is_some_and(|new| has_ports_of(cluster, path, new))
+}
+
+/// The processes of an update that have kept their old spec although they were down, and are still down.
+pub(super) fn still_down(cluster: &Cluster, scope: &Path) -> Vec<Path> {
+    let outdated = cluster
+        .rollouts
+        .queues()
+        .get(scope)
+        .into_iter()
+        .flat_map(|all| &all.outdated);
+    let down = outdated.take_while(|(is_up, ..)| !is_up).map(|(.., path)| path);
+    down.filter(|path| cluster.rollouts.was_down(path) && may_return(cluster, path))
+        .cloned()
+        .collect()
+}
+
+fn has_healthy_worker(cluster: &Cluster, pool: &Path) -> bool {
+    entries_within(&cluster.members, pool).any(|(path, _)| cluster.healthy_run(path).is_some())
+}
+
+/// If the fixed ports change, those of an old worker may belong to a new one.
+fn has_ports_of(cluster: &Cluster, worker: &Path, new: &ProcessSpec) -> bool {
+    let fixed = |spec: &ProcessSpec| {
+        (
+            Vec::from_iter(spec.all_ports().filter_map(|port| port.number)),
+            spec.same_port,
+        )
+    };
+    cluster
+        .process(worker)
+        .is_some_and(|old| fixed(&old.spec) == fixed(new))
+}

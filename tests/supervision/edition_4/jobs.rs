@@ -1,0 +1,138 @@
+//! Tests of the retries of a job that other children wait for.
+
+use super::*;
+
+const JOB: &str = "/t/migrate";
+
+/// The migration of version "b" runs, and the old workers serve.
+fn migrating(edition: u8, job_keys: &str) -> World {
+    let mut world = running(RULES, &site(edition, "a", job_keys));
+    world.apply(&site(edition, "b", job_keys));
+    world
+}
+
+fn is_over(world: &mut World) -> bool {
+    world.advance(secs(600));
+    world.member(JOB).has_failed_alone()
+}
+
+#[test]
+fn a_failed_migration_is_retried_after_its_backoff_on_another_node_until_it_succeeds() {
+    let mut world = migrating(4, "");
+    let mut nodes = Vec::new();
+    for seconds in [10, 20, 40] {
+        nodes.push(world.node_of(JOB));
+        crash(&mut world, JOB, 1);
+        assert!(is_about(time_to_run(&mut world, JOB), seconds));
+    }
+    assert!(
+        nodes[0] != nodes[1] && nodes[1] != nodes[2] && nodes[0] != nodes[2],
+        "{nodes:?}"
+    );
+    assert_eq!(world.count(EventKind::JobFailed, JOB), 1);
+    world.crash(JOB, 0);
+    world.advance(secs(30));
+    assert_eq!(["/t/web/0", "/t/web/1"].map(|at| version(&world, at)), ["b", "b"]);
+}
+
+#[test]
+fn the_pause_is_that_of_recover_while_a_child_that_names_the_job_is_down() {
+    let mut world = migrating(4, "");
+    crash(&mut world, JOB, 2);
+    crash(&mut world, "/t/web/0", 1);
+    assert!(is_about(time_to_run(&mut world, JOB), 2));
+
+    let mut world = World::under(RULES, &["n1"]);
+    world.apply(&site(4, "a", ""));
+    for seconds in [1, 2, 4, 8, 10, 10] {
+        crash(&mut world, JOB, 1);
+        assert!(is_about(time_to_run(&mut world, JOB), seconds));
+    }
+}
+
+#[test]
+fn written_retries_and_older_editions_keep_their_limit() {
+    for (edition, keys, runs) in [(3, "", 1), (4, "retries = 0", 1), (4, "retries = 2", 3)] {
+        let mut world = migrating(edition, keys);
+        crash(&mut world, JOB, runs);
+        assert!(is_over(&mut world), "{edition} {keys}");
+    }
+}
+
+#[test]
+fn only_a_kill_by_an_operator_ends_the_retries() {
+    for is_by_operator in [false, true] {
+        let mut world = migrating(4, "");
+        let run = world.run(JOB).unwrap().clone();
+        let sim = &mut world.sim;
+        let runner = sim.runners.get_mut(&run.node).unwrap();
+        runner.exit(
+            run.incarnation,
+            ExitHow::Signal(Signal::TERM),
+            None,
+            sim.now,
+            &mut sim.copies,
+        );
+        if let Some((_, Observation::Exited { exit, .. })) = runner.outbox.back_mut() {
+            exit.is_killed_by_operator = is_by_operator;
+        }
+        assert_eq!(is_over(&mut world), is_by_operator);
+    }
+}
+
+#[test]
+fn a_timeout_ends_the_retries_unless_a_child_that_names_the_job_is_down() {
+    assert!(is_over(&mut migrating(4, "timeout = '1m'")));
+    let mut world = World::under(RULES, &["n1"]);
+    world.apply(&site(4, "a", "timeout = '1m'"));
+    assert!(!is_over(&mut world));
+}
+
+#[test]
+fn a_job_that_a_revert_has_excused_is_not_retried() {
+    let mut world = migrating(4, "");
+    crash(&mut world, JOB, 1);
+    let (tree, leftover) = (path("/t").tree(), Leftover::Refuse);
+    world
+        .change(Change::Revert {
+            tree,
+            to: None,
+            leftover,
+        })
+        .unwrap();
+    crash(&mut world, JOB, 1);
+    assert!(is_over(&mut world) && world.sim.cluster.is_excused(&path(JOB)));
+}
+
+#[test]
+fn a_wait_fails_at_the_first_failure_and_says_what_follows() {
+    let mut world = migrating(4, "");
+    let failure = |world: &World| report::deployment(&world.sim.cluster, &path("/t")).unwrap().failure;
+    assert_eq!(failure(&world), None);
+    crash(&mut world, JOB, 1);
+    assert!(failure(&world).unwrap().contains("Pando runs it again in"));
+    world.apply(&site(4, "b", ""));
+    assert_eq!(failure(&world), None);
+}
+
+#[test]
+fn the_same_spec_runs_a_failed_migration_again() {
+    for rules in [9, RULES] {
+        let mut world = running(rules, &site(3, "a", ""));
+        world.apply(&site(3, "b", ""));
+        crash(&mut world, JOB, 1);
+        let started = world.apply(&site(3, "b", ""));
+        let is_listed = started
+            .iter()
+            .any(|one| one.path == path(JOB) && one.what == DifferenceKind::Started);
+        assert_eq!((is_listed, runs(&world, JOB)), (rules > 9, rules > 9));
+    }
+}
+
+#[test]
+fn job_run_ends_the_pause() {
+    let mut world = migrating(4, "");
+    crash(&mut world, JOB, 1);
+    world.change(Change::Job(path(JOB), JobAction::Run)).unwrap();
+    assert_eq!(time_to_run(&mut world, JOB), Duration::ZERO);
+}

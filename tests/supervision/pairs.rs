@@ -1,0 +1,48 @@
+//! Tests that an outage which meets an operator's action still ends by itself. `tests/cluster/pairs.rs` also checks the
+//! list of problems.
+
+use std::time::Duration;
+
+use pando_rules_harness::rules::application::TICK;
+use pando_rules_harness::rules::pairs::{Action, Case, Moment, Trouble, cases, deployed};
+
+fn play(cases: &[Case], skips_checks: bool) {
+    let start = deployed(skips_checks);
+    let failures = Vec::from_iter(
+        cases
+            .iter()
+            .filter_map(|case| case.play(&mut start.clone(), |_| {}).err()),
+    );
+    let names = Vec::from_iter(failures.iter().filter_map(|failure| failure.lines().next()));
+    assert!(failures.is_empty(), "{names:#?}\n\n{}", failures[0]);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
+fn each_pair_of_a_trouble_and_an_action_ends_without_a_command() {
+    play(&cases(), false);
+}
+
+#[test]
+fn a_deploy_during_a_short_outage_ends_without_a_command() {
+    let actions = [Action::Deploy, Action::BrokenDeploy];
+    play(
+        &actions.map(|action| Case(Trouble::ShortOutage, action, Moment::During)),
+        true,
+    );
+}
+
+#[test]
+fn a_site_answers_most_of_the_time_in_which_a_flapping_dependency_is_there() {
+    let mut app = deployed(true);
+    let (mut there, mut answered) = (0, 0);
+    let mut time = Duration::ZERO;
+    while time < Duration::from_secs(600) {
+        app.is_dependency_away = time.as_secs() % 30 < 5;
+        app.tick();
+        time += TICK;
+        there += u32::from(!app.is_dependency_away);
+        answered += u32::from(!app.is_dependency_away && !app.serving("/site/web").is_empty());
+    }
+    assert!(answered * 100 >= there * 80, "{answered} of {there}");
+}
