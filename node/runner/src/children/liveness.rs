@@ -16,7 +16,13 @@ use crate::messages::RunReport;
 const REPEAT_AFTER: Duration = Duration::from_secs(30);
 
 /// Repeats the liveness check and reports its results, until the future is dropped.
-pub async fn watch_liveness(spec: LivenessSpec, headers: CheckHeaders, prober: Prober, notices: NoticeWatch) {
+pub async fn watch_liveness(
+    spec: LivenessSpec,
+    headers: CheckHeaders,
+    accept_4xx: bool,
+    prober: Prober,
+    notices: NoticeWatch,
+) {
     let mut reports = CheckReports {
         prober: &prober,
         last: None,
@@ -29,7 +35,7 @@ pub async fn watch_liveness(spec: LivenessSpec, headers: CheckHeaders, prober: P
             LivenessCheck::Network(check) => {
                 after(
                     spec.every,
-                    network_check::run(check, &headers, false, &prober.ports, spec.timeout),
+                    network_check::run(check, &headers, accept_4xx, &prober.ports, spec.timeout),
                 )
                 .await
             }

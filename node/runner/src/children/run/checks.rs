@@ -4,7 +4,7 @@ use std::io;
 
 use futures_util::future::OptionFuture;
 use pando_node_guard::messages::{RunEnding, ToGuard};
-use pando_protocol::spec::ProcessSpec;
+use pando_protocol::spec::{LivenessCheck, ProcessSpec, Ready};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -40,7 +40,9 @@ impl RunChecks {
         let options = spec.checks().clone();
         let alive = spec.alive.as_deref().cloned();
         let trigger = (alive.is_none() && spec.notifies()).then(|| await_trigger(prober.clone(), notices.clone()));
-        let liveness = alive.map(|alive| watch_liveness(alive, options.alive_headers, prober.clone(), notices));
+        let accept_4xx = options.ready.accept_4xx && checks_one_url(spec);
+        let liveness =
+            alive.map(|alive| watch_liveness(alive, options.alive_headers, accept_4xx, prober.clone(), notices));
         let readiness = recheck_readiness(spec.ready.clone(), options.ready, prober, fails_recheck);
         self.task = Some(spawn(async {
             _ = tokio::join!(OptionFuture::from(liveness), OptionFuture::from(trigger), readiness);
@@ -90,5 +92,13 @@ impl RunChecks {
             prober.report(RunReport::Probe(next.command, next.reply));
         }
         Some(RunInput::ProbeEnded(result))
+    }
+}
+
+/// Whether `ready` and `alive` ask the same URL. An answer that makes the child ready must not make it unhealthy then.
+fn checks_one_url(spec: &ProcessSpec) -> bool {
+    match (&spec.ready, spec.alive.as_ref().map(|alive| &alive.check)) {
+        (Ready::Network { check, .. }, Some(LivenessCheck::Network(of_alive))) => **check == *of_alive,
+        _ => false,
     }
 }
