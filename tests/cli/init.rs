@@ -98,6 +98,15 @@ async fn a_procfile_becomes_a_service_without_private_files_that_survives_a_brok
         ran.stdout.contains("leaves out .git") && ran.stdout.contains("pando apply --wait"),
         "{ran:?}"
     );
+    let spec = project.spec();
+    assert!(spec.starts_with("edition = 4\n") && !spec.contains("retries"), "{spec}");
+    // The server answers with 404, which must pass this check too.
+    let alive = "alive = { http = \"/\"";
+    assert!(spec.contains(alive), "{spec}");
+    project.write(
+        "pando.toml",
+        &spec.replace(alive, &format!("{alive}, every = \"100ms\"")),
+    );
     for later in ["ca/ca.key", "admin/key.pem", "n1.node", ".env-prod"] {
         project.write(later, "secret");
     }

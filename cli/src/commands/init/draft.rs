@@ -180,9 +180,10 @@ impl Child {
             text + "ready = { tcp = true }\n"
         } else {
             // A server such as gunicorn accepts connections before it loads the application, so TCP would prove nothing.
-            text +=
-                "# It is ready once it answers without a server error. Without HTTP, write ready = { tcp = true }.\n";
-            text + "ready = { http = \"/\", accept_4xx = true, within = \"30s\" }\n"
+            text += "# It is ready once it answers without a server error. Without HTTP, write ready = { tcp = true }, and no alive.\n";
+            text += "ready = { http = \"/\", accept_4xx = true, within = \"30s\" }\n";
+            text += "# A copy that stops answering is restarted. If you have a page that needs no database, name it here.\n";
+            text + "alive = { http = \"/\" }\n"
         }
     }
 
