@@ -1,4 +1,4 @@
-"""The web server, the worker and the cron job of the site. Each exits if the outside dependency or the database is away."""
+"""The programs of the site. Each exits if the outside dependency or the database is away."""
 
 import json
 import os
@@ -16,6 +16,8 @@ import psycopg2
 
 # `outside.py` listens here.
 DEPENDENCY = ("10.0.0.254", 5672)
+# Each deploy raises this number.
+VERSION = 1
 
 
 def give_up(why: str) -> NoReturn:
@@ -53,7 +55,7 @@ class Page(BaseHTTPRequestHandler):
         visits, last_order = query("INSERT INTO visits DEFAULT VALUES; SELECT count(*), (SELECT max(sent) FROM orders) FROM visits")
         self.send_response(200)
         self.end_headers()
-        self.wfile.write(json.dumps({"visits": visits, "last_order": last_order or 0}).encode())
+        self.wfile.write(json.dumps({"visits": visits, "last_order": last_order or 0, "version": VERSION}).encode())
 
     def log_message(self, format: str, *args: Any) -> None:
         pass
@@ -62,7 +64,10 @@ class Page(BaseHTTPRequestHandler):
 def main(role: str) -> None:
     need_dependency()
     threading.Thread(target=watch_dependency, daemon=True).start()
-    query("SELECT 1")
+    if role == "migrate":
+        query(f"CREATE TABLE IF NOT EXISTS version_{VERSION} (); SELECT 1")
+        return
+    query("SELECT 1" if role == "cron" else f"SELECT count(*) FROM version_{VERSION}")
     if role == "web":
         ThreadingTCPServer(("127.0.0.1", int(os.environ["PORT"])), Page).serve_forever()
     elif role == "worker":

@@ -13,6 +13,8 @@ ANSWERS_WITHIN = 90
 STEADY_FOR = 10
 # An outage of more seconds must make a call. No event takes the majority away for that long.
 CALLS_AFTER = 120
+# While the dependency flaps, the site must answer in this share of the seconds in which it is there.
+LEAST_SHARE = 0.8
 CHILDREN = {"/site/db", "/site/web/0", "/site/web/1", "/site/worker", "/alerts/webhook", "/alerts/memory"}
 
 
@@ -48,11 +50,25 @@ def wait_for_recovery(world: World, since: float) -> float:
     return seconds
 
 
+def check_share(world: World, periods: list[tuple[float, float]]) -> None:
+    """Each period is a time in which the dependency was there."""
+    wait_for_site(world, time.monotonic())
+    share = 1 - sum(world.visitor.seconds_down(*period) for period in periods) / sum(end - start for start, end in periods)
+    measured = f"the site has answered in {share:.0%} of the seconds in which its dependency was there"
+    if share < LEAST_SHARE:
+        raise Failure(f"{measured}, and the limit is {LEAST_SHARE:.0%}")
+    world.notes.append(measured)
+
+
 def check_whole(world: World, since: float) -> None:
     if world.visitor.last_order < since:
         raise NotYet("the worker has stored no new order of the cron job")
     if world.webhook.last_ping < since:
         raise NotYet("no ping has come")
+    if world.visitor.version != world.version:
+        raise NotYet(f"the site answers with version {world.visitor.version}, and not {world.version}")
+    if halted := [problem["title"] for problem in world.read("status")["problems"] if problem["kind"] == "update_halted"]:
+        raise NotYet(halted[0])
     check_children(world)
 
 

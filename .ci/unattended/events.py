@@ -17,6 +17,26 @@ def lose_dependency(world: World, seconds: int) -> None:
     world.dependency = Dependency()
 
 
+def deploy_in_outage(world: World) -> None:
+    """The workers are down when the new version comes, and its migration fails until the outage ends."""
+    world.dependency.close()
+    time.sleep(5)
+    world.deploy()
+    time.sleep(20)
+    world.dependency = Dependency()
+
+
+def flap_dependency(world: World) -> None:
+    """Lasts long enough for the pauses of `recover` to grow to their limit, if nothing resets them."""
+    periods = []
+    for _ in range(8):
+        lose_dependency(world, 5)
+        began = time.monotonic()
+        time.sleep(25)
+        periods.append((began, time.monotonic()))
+    checks.check_share(world, periods)
+
+
 def lose_dns(world: World) -> None:
     """Lasts so long that the site must either keep answering or make a call."""
     world.name_server.is_silent = True
@@ -57,6 +77,8 @@ def move_nodes(world: World, in_containers: bool) -> None:
 EVENTS: dict[str, Callable[[World], None]] = {
     "short-outage": lambda world: lose_dependency(world, 4),
     "long-outage": lambda world: lose_dependency(world, 300),
+    "deploy": deploy_in_outage,
+    "flapping": flap_dependency,
     "dns": lose_dns,
     "clocks": advance_clocks,
     "power": lambda world: lose_power(world, in_containers=False),

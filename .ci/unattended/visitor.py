@@ -20,6 +20,7 @@ class Visitor:
         # When the cron job has sent the newest order that the worker has stored.
         self.last_order = 0.0
         self.visits = 0
+        self.version = 0
         self.has_lost_rows = False
         # No visit happens while another thread holds this.
         self.pause = threading.Lock()
@@ -40,6 +41,10 @@ class Visitor:
             was_up = is_up
             time.sleep(1)
 
+    def seconds_down(self, began: float, ended: float) -> float:
+        """Counts from the last answer before each outage to the first one after it. Only outages that are over count."""
+        return sum(max(min(end, ended) - max(start, began), 0) for start, end in self.outages)
+
     def visit(self, address: str) -> bool:
         try:
             with closing(http.client.HTTPConnection(address, 8080, timeout=5)) as connection:
@@ -52,4 +57,5 @@ class Visitor:
             self.has_lost_rows = True
         self.visits = page["visits"]
         self.last_order = page["last_order"]
+        self.version = page["version"]
         return True

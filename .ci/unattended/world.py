@@ -27,6 +27,9 @@ class World:
         self.webhook = Webhook()
         self.visitor = Visitor([machine.address for machine in self.machines])
         self.in_containers = False
+        self.version = 1
+        # What the present event has measured.
+        self.notes: list[str] = []
         self.clock = terminal.home / "clock"
         self.day = 0
         self.advance_clocks(0)
@@ -36,7 +39,7 @@ class World:
         )
 
     def install(self) -> None:
-        """Runs the only commands that change the cluster."""
+        """Runs the only commands that change the cluster, apart from the deploy."""
         nodes = " ".join(f"--node {machine.name}" for machine in self.machines)
         endpoints = ",".join(f"{machine.address}:7400" for machine in self.machines)
         self.terminal.run(f"pando certs --ca ca --cluster year {nodes}")
@@ -49,6 +52,13 @@ class World:
         shutil.copytree(REPOSITORY / "protocol/python/pando", self.terminal.home / "site/pando")
         self.terminal.run(f"pando apply examples/alerts.toml --var webhook={Webhook.url} --var heartbeat={Webhook.url} --wait")
         self.terminal.run("pando apply site/site.toml")
+
+    def deploy(self) -> None:
+        """Applies the next version of the programs, and does not wait."""
+        program = self.terminal.home / "site/app.py"
+        program.write_text(program.read_text().replace(f"VERSION = {self.version}\n", f"VERSION = {self.version + 1}\n"))
+        self.version += 1
+        self.terminal.run(f"{self.with_clock} pando apply site/site.toml")
 
     def boot(self) -> None:
         voters = ",".join(f"{machine.name}={machine.endpoint}" for machine in self.machines)
