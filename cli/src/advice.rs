@@ -101,7 +101,7 @@ pub fn on_default_budgets(spec: &TreeSpec) -> Vec<(Path, String)> {
     let warning = |(path, effect)| {
         let text = format!(
             "the children of {path} share the default restart budget: if one of them keeps crashing, {effect}. \
-             To keep only that child down, set when_spent = \"hold\" for {path}. With edition = 3, it also recovers by itself"
+             To keep only that child down, set when_spent = \"hold\" for {path}. With edition = 4, it also recovers by itself"
         );
         (path, text)
     };

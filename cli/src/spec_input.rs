@@ -150,7 +150,7 @@ pub async fn explain_old_nodes(connection: &Connection, spec: &TreeSpec, failure
 pub fn hint_at_edition(sources: &SpecSources) {
     if sources.has_old_defaults {
         stderr::eprint_message(format_args!(
-            "pando: hint: add `edition = 3` at the top of the spec, so that retries outlast an outage; `edition = 1` \
+            "pando: hint: add `edition = 4` at the top of the spec, so that retries outlast an outage; `edition = 1` \
              keeps the old defaults"
         ));
     }

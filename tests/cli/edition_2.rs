@@ -73,7 +73,7 @@ async fn the_edition_hint_appears_only_if_the_edition_would_change_the_spec() {
             let ran = pando(&cluster, command).with_code(0);
             assert_eq!(
                 (
-                    ran.stderr.matches("edition = 3").count(),
+                    ran.stderr.matches("edition = 4").count(),
                     ran.stdout.contains("edition")
                 ),
                 (hints, false),

@@ -153,7 +153,7 @@ fn first_process(at: &ids::Path, supervisor: &SupervisorSpec) -> Option<ids::Pat
 }
 
 const HELLO: &str = r#"# A tree to try: a clock that runs until it is killed, and a child that gives up now and then.
-edition = 3
+edition = 4
 name = "hello"
 
 [[children]]

@@ -54,7 +54,7 @@ pub enum Kind {
 impl Draft {
     /// The content of the file.
     pub fn text(&self) -> String {
-        let mut text = format!("edition = 3\nname = {}\n", quoted(&self.name));
+        let mut text = format!("edition = 4\nname = {}\n", quoted(&self.name));
         if let Some(project) = &self.project {
             text += "# Each child gets a copy of this folder, without the excluded files.\n";
             text += "files = [{ from = \".\", to = \".\", keep_links = true, exclude = [\n";
