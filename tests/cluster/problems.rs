@@ -499,3 +499,44 @@ fn a_halted_revert_advises_no_further_revert_and_its_advice_works() {
     watched.world.apply(&printed);
     assert_eq!(watched.after(180), "");
 }
+
+#[test]
+fn a_migration_that_is_tried_again_is_one_lasting_problem() {
+    let mut watched = Watched::with(
+        "edition = 4",
+        &[("migrate", "job = true"), ("web", "count = 2\nafter = 'migrate'")],
+    );
+    let mut beginnings = Vec::new();
+    for _ in 0..8 {
+        watched.world.exit("/t/migrate", ExitHow::Code(1), Some("no database"));
+        let deployment = report::deployment(&watched.world.sim.cluster, &"/t".parse().unwrap());
+        let failure = deployment.unwrap().failure.unwrap();
+        assert!(failure.contains("Pando runs it again"), "{failure}");
+        for seconds in [0, 11] {
+            assert_eq!(watched.after(seconds), "job_failed /t/migrate");
+            watched.says("(no database); /t/web is down too. read `pando logs /t/migrate`; Pando keeps trying it");
+            beginnings.push(watched.list()[0].since);
+        }
+    }
+    assert_eq!(beginnings, [beginnings[0]; 16]);
+    assert_eq!(watched.list()[0].affects, ["/t/migrate", "/t/web"]);
+    watched.world.crash("/t/migrate", 0);
+    assert_eq!(watched.after(1), "");
+}
+
+#[test]
+fn a_halted_update_says_whether_it_goes_on_by_itself() {
+    for (otherwise, goes_on) in [("", true), ("update.otherwise = 'halt'", false)] {
+        let mut watched = Watched::with("edition = 4", &[("web", "count = 2")]);
+        watched.after(120);
+        let keys = format!("count = 2\ncwd = 'new'\n{otherwise}");
+        watched
+            .world
+            .apply(&written("edition = 4\nname = 't'", &[("web", &keys)]));
+        watched.outage(&WEB[..1], 10, "connection refused");
+        let action = watched.list().remove(0).action;
+        assert_eq!(action.contains("goes on by itself"), goes_on, "{action}");
+        assert!(action.contains("`pando revert t`"), "{action}");
+        assert_eq!(watched.after(300), if goes_on { "" } else { "update_halted /t/web" });
+    }
+}

@@ -17,7 +17,8 @@ const MOST_NAMED: usize = 20;
 /// The cause of a problem names this many of the dependents that are down too.
 const MOST_IN_CAUSE: usize = 5;
 /// The kinds whose subject is down, with all members below it.
-const DOWN: [ProblemKind; 5] = [
+const DOWN: [ProblemKind; 6] = [
+    ProblemKind::JobFailed,
     ProblemKind::Failed,
     ProblemKind::Quarantined,
     ProblemKind::Unreachable,

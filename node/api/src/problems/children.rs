@@ -322,6 +322,7 @@ impl Child<'_, '_> {
         let is_missing = |needed: &Path| {
             is_held_or_removed(cluster, needed)
                 || cluster.member(needed).is_some_and(Member::has_failed_alone)
+                || jobs::is_retried(cluster, needed)
                 || self.facts.downtimes().of_dependency(needed).is_some()
         };
         if self.facts.age(run.since + run.delay) < DEPENDENCY_LIMIT

@@ -6,7 +6,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::problem::Problem;
 use pando_supervision::{Cluster, EventKind};
 
-use super::ProblemKind;
+use super::{ProblemKind, jobs};
 
 /// The kinds of problems that a member gets while a supervisor above it or a dependency pauses and is tried again.
 const CONSEQUENCES: [ProblemKind; 8] = [
@@ -64,7 +64,8 @@ impl<'a> Downtimes<'a> {
         self.cluster.downtime(path).is_some() || self.children_down.contains_key(path)
     }
 
-    /// The supervisor or dependency whose downtime causes this problem of a member or mailbox.
+    /// The supervisor or dependency whose downtime causes this problem of a member or mailbox. The retries of a job
+    /// count as one for the children that wait for it.
     pub fn cause_of(&self, path: &Path, problem: &Problem) -> Option<Path> {
         let cluster = self.cluster;
         let is_consequence = match ProblemKind::of(problem)? {
@@ -83,10 +84,12 @@ impl<'a> Downtimes<'a> {
         if ProblemKind::Failed.is_kind_of(problem) {
             return None;
         }
+        let waits = ProblemKind::Waiting.is_kind_of(problem) && cluster.run(path).is_some();
+        let retried = |needed: &Path| (waits && jobs::is_retried(cluster, needed)).then(|| needed.clone());
         cluster
             .dependencies(path)
             .iter()
-            .find_map(|needed| self.of_dependency(needed))
+            .find_map(|needed| self.of_dependency(needed).or_else(|| retried(needed)))
     }
 
     /// The member whose downtime takes a dependency away. A pool is away only if all its workers are.

@@ -5,7 +5,7 @@ use pando_protocol::problem::Problem;
 use pando_protocol::problem::Severity::{Critical, Warning};
 use pando_protocol::view::{TreeRow, Verdict};
 use pando_supervision::cluster::{JobState, Member};
-use pando_supervision::{EventKind, report};
+use pando_supervision::{Cluster, EventKind, report};
 
 use super::ProblemKind;
 use super::children::with_ending;
@@ -15,7 +15,7 @@ pub(super) fn of_job(facts: &Facts<'_>, row: &TreeRow, member: &Member) -> Optio
     let process = member.process().filter(|process| process.spec.job.is_some())?;
     let never_run = JobState::default();
     let job = process.job.as_deref().unwrap_or(&never_run);
-    if row.verdict == Verdict::Failed {
+    if row.verdict == Verdict::Failed || is_retried(facts.cluster, &row.path) {
         return Some(failed(facts, &row.path, member));
     }
     if job.paused || process.spec.cron().is_none() {
@@ -30,15 +30,26 @@ pub(super) fn of_job(facts: &Facts<'_>, row: &TreeRow, member: &Member) -> Optio
     })
 }
 
+/// Whether this is a job with unlimited retries that has failed, and has neither succeeded nor ended since.
+pub(super) fn is_retried(cluster: &Cluster, path: &Path) -> bool {
+    cluster.process(path).is_some_and(|process| {
+        process.spec.job.as_ref().is_some_and(|job| job.retries_forever)
+            && process.job.as_ref().is_some_and(|job| job.failure.is_some())
+            && !process.is_down()
+    })
+}
+
 fn failed(facts: &Facts<'_>, path: &Path, member: &Member) -> Problem {
     let why = report::jobs(facts.cluster, Some(path))
         .pop()
         .and_then(|job| job.problem);
+    let next = match is_retried(facts.cluster, path) {
+        true => "Pando keeps trying it, so fix the cause unless that passes by itself".into(),
+        false => format!("`pando job run {path}` runs it again"),
+    };
     let problem = ProblemKind::JobFailed
         .at(path, Critical, format!("{path} has failed"))
-        .advising(format!(
-            "read `pando logs {path}`; `pando job run {path}` runs it again"
-        ))
+        .advising(format!("read `pando logs {path}`; {next}"))
         .began(facts.time_of(EventKind::JobFailed, path));
     match (
         member

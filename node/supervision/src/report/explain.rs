@@ -468,6 +468,9 @@ fn gives_up(cluster: &Cluster, path: &Path, member: &Member) -> String {
     {
         return "never by its budget: each of its children fails alone, and the others keep running".into();
     }
+    if cluster.has_one_start(path) {
+        return "this try ends with its next crash, and another one follows after a pause".into();
+    }
     let (of_tree, of_held) = match cluster.recovery_of(path) {
         Some(_) => (
             "the tree fails, and is tried again after a pause",

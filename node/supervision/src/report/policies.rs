@@ -123,10 +123,21 @@ pub fn advice_after_halt(cluster: &Cluster, scope: &Path) -> Option<String> {
     let rollout = cluster.rollouts.scopes().get(scope)?;
     rollout.halted.as_ref()?;
     let tree = scope.tree();
-    Some(if rollout.is_revert {
-        format!("once the cause is gone, `pando apply` with the output of `pando spec {tree}` tries again")
+    let revert = format!("`pando revert {tree}` restores the previous spec");
+    let goes_on = "it goes on by itself once its failed processes stay healthy";
+    let is_over = rollout.policy.resume && cluster.rollouts.is_over_for_good(scope);
+    let ended = if is_over {
+        "it does not go on by itself any more; "
     } else {
-        format!("`pando revert {tree}` restores the previous spec, and `pando apply` tries again")
+        ""
+    };
+    Some(match (cluster.rollouts.goes_on_by_itself(scope), rollout.is_revert) {
+        (true, true) => goes_on.into(),
+        (true, false) => format!("{goes_on}; if the new version is at fault, {revert}"),
+        (false, true) => {
+            format!("{ended}once the cause is gone, `pando apply` with the output of `pando spec {tree}` tries again")
+        }
+        (false, false) => format!("{ended}{revert}, and `pando apply` tries again"),
     })
 }
 

@@ -69,9 +69,9 @@ pub(super) fn outlook(cluster: &Cluster, path: &Path) -> Option<String> {
         return None;
     }
     if at == *path {
-        return Some(format!(
-            "{next}, with fresh budgets; `pando restart {at}` starts it now"
-        ));
+        let is_one_start = cluster.process(path).is_some() && cluster.recovery_of(path)?.one_start;
+        let budgets = if is_one_start { "" } else { ", with fresh budgets" };
+        return Some(format!("{next}{budgets}; `pando restart {at}` starts it now"));
     }
     if upwards(path)
         .take_while(|below| *below != at)
