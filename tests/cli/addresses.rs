@@ -1,4 +1,4 @@
-//! Tests of service addresses on real nodes. The clients never retry, so one refused connection fails a test.
+//! Tests service addresses on real nodes. The clients never retry, so one refused connection fails a test.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -215,7 +215,7 @@ async fn a_stopping_worker_finishes_its_connections_and_new_ones_wait_for_a_work
 }
 
 #[tokio::test]
-async fn a_port_that_is_taken_is_refused_or_shown() {
+async fn a_service_port_is_refused_if_another_tree_has_it_and_reported_if_another_program_has_it() {
     let options = Options {
         voters: 1,
         agents: 1,
@@ -268,7 +268,7 @@ async fn a_port_that_is_taken_is_refused_or_shown() {
 }
 
 #[tokio::test]
-async fn clients_beyond_the_limit_wait_and_leave_the_node_its_descriptors() {
+async fn clients_beyond_the_connection_limit_wait_and_do_not_use_up_the_file_descriptors_of_the_node() {
     let prefix = |_: &str| {
         ["sh", "-c", "ulimit -n 200 && exec \"$@\"", "sh"]
             .map(String::from)

@@ -1,4 +1,4 @@
-//! Tests of `pando cluster snapshot` with real clusters.
+//! Tests `pando cluster snapshot` with real clusters.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,5 @@
-//! Tests of the bank of `docs/actors.md`. Its balances stay exact despite poison messages and killed workers, nodes and leaders.
+//! Tests the bank of `docs/actors.md`.
+//! Its balances stay exact despite poison messages and killed workers, nodes and leaders.
 
 use std::collections::BTreeMap;
 use std::fs;

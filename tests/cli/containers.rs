@@ -1,4 +1,4 @@
-//! Tests of children with the key `image`, under the real runc. `.ci/cgroups` tests their limits.
+//! Tests children with the key `image`, under the real runc. `.ci/cgroups` tests their limits.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -194,7 +194,7 @@ async fn an_image_keeps_its_entry_point_its_stop_signal_and_its_volume() {
 }
 
 #[tokio::test]
-async fn an_edit_warns_only_if_a_staying_child_stops_using_a_volume() {
+async fn a_spec_change_warns_only_if_a_child_with_place_stay_stops_using_a_volume() {
     if !can_run() {
         return;
     }

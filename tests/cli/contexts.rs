@@ -1,4 +1,4 @@
-//! Tests of contexts, with which the command line chooses among several clusters.
+//! Tests contexts, with which the command line chooses among several clusters.
 
 use super::{Ran, one_node};
 

@@ -1,4 +1,4 @@
-//! Tests of `pando dev` and `pando certs`, which create a local cluster and its certificates.
+//! Tests `pando dev` and `pando certs`, which create a local cluster and its certificates.
 
 use std::fs::{self, File};
 use std::os::linux::net::SocketAddrExt;
@@ -129,7 +129,7 @@ fn said(folder: &Path) -> String {
 }
 
 #[test]
-fn a_cluster_on_this_machine_is_known_to_the_next_command_and_leaves_no_process() {
+fn commands_find_a_running_pando_dev_without_flags_and_ctrl_c_leaves_no_process() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let folder = folder.path();
     let mut dev = Dev::start(folder, "dev --nodes 1");
@@ -217,7 +217,7 @@ fn a_child_gets_its_whole_grace_period_beyond_the_lease_if_all_nodes_stop_togeth
 }
 
 #[test]
-fn a_cluster_whose_first_node_lost_its_data_comes_up_with_the_others() {
+fn pando_dev_starts_again_although_its_first_node_has_lost_its_data_folder() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let folder = folder.path();
     let mut dev = Dev::start(folder, "dev --nodes 3");
@@ -259,7 +259,7 @@ fn certs_writes_certificates_and_a_context_and_overwrites_nothing() {
 }
 
 #[test]
-fn a_node_moves_if_another_dev_has_claimed_its_port() {
+fn pando_dev_gives_a_node_a_new_port_if_another_pando_dev_has_claimed_the_old_one() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let folder = folder.path();
     let port = || {

@@ -1,4 +1,4 @@
-//! Tests of the DNS server, with `dig` as the client.
+//! Tests the DNS server, with `dig` as the client.
 
 use std::process::Command;
 
@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use super::Ran;
 
 #[tokio::test]
-async fn long_empty_and_uncertain_answers_follow_the_standards() {
+async fn dns_answers_follow_the_standards_for_long_results_unknown_names_and_unreachable_nodes() {
     if !needs::programs(&["dig"]) {
         return;
     }

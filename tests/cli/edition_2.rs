@@ -1,4 +1,4 @@
-//! Tests of real workers and jobs with the defaults of edition 2.
+//! Tests real workers and jobs with the defaults of edition 2.
 
 use std::fs;
 
@@ -195,7 +195,7 @@ subprocess.run("sleep 1; echo > saved", shell=True)
 "#;
 
 #[tokio::test]
-async fn a_worker_below_a_script_gets_the_stop_signal_after_its_last_message() {
+async fn a_worker_that_a_shell_script_wraps_gets_the_stop_signal_after_its_last_message() {
     for (script, signal) in [
         ("trap : TERM; python3 $0; true", "SIGTERM"),
         ("python3 $0; true", "SIGINT"),
@@ -293,7 +293,7 @@ async fn pando_work_kills_only_the_command_that_hangs() {
 }
 
 #[tokio::test]
-async fn ready_within_alone_is_the_time_in_which_a_worker_must_connect() {
+async fn ready_within_without_a_check_limits_the_time_in_which_a_worker_must_connect() {
     let cluster = start("'sh'", "exec sleep 99", "mailbox = {}\nready = { within = '700ms' }").await;
     shows(&cluster, "history t/w", "700").await;
     spec_file(
@@ -310,7 +310,7 @@ async fn ready_within_alone_is_the_time_in_which_a_worker_must_connect() {
 }
 
 #[tokio::test]
-async fn a_job_on_every_node_makes_up_for_a_time() {
+async fn job_run_for_a_past_time_passes_that_time_to_a_cron_job_with_count_every_node() {
     let cluster = start(
         "'sh'",
         "echo $PANDO_SCHEDULED_FOR > $PANDO_NODE.time",

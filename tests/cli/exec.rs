@@ -1,4 +1,4 @@
-//! Tests of `pando exec`, and of variables in commands.
+//! Tests `pando exec`, and variables in commands.
 
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
@@ -65,7 +65,7 @@ pub fn use_terminal(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn a_command_runs_like_its_child_and_leaves_only_an_event() {
+async fn pando_exec_uses_the_environment_and_folder_of_the_child_and_records_an_event_but_no_log() {
     let cluster = start(1).await;
     spec_file(&cluster, ".env", "B=file");
     let keys =

@@ -1,4 +1,4 @@
-//! Tests of the exit codes of `pando`, and of the error messages that come with them.
+//! Tests the exit codes of `pando`, and the error messages that come with them.
 
 use std::process::Command;
 
@@ -191,7 +191,7 @@ async fn without_a_leader_reads_show_what_is_known_and_end_with_3() {
 }
 
 #[tokio::test]
-async fn without_a_leader_no_command_builds_on_the_last_known_state() {
+async fn without_a_leader_commands_that_need_the_current_state_exit_with_3() {
     let mut cluster = Cluster::start().await;
     let spec = "name = 't'
         [[children]]\nid = 'pool'\ncount = 2\ncommand = ['sleep', 'infinity']\nmailbox = {}

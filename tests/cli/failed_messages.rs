@@ -1,4 +1,4 @@
-//! Tests of the rules in `docs/failed-messages.md`, with a real concurrent worker.
+//! Tests the rules in `docs/failed-messages.md`, with a real concurrent worker.
 
 use std::fs;
 use std::time::Duration;
@@ -132,7 +132,7 @@ async fn one_crash_in_a_concurrent_pool_charges_only_its_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_one_attempt_an_outage_runs_nothing_twice_and_names_the_command_that_redrives() {
+async fn with_max_attempts_1_an_outage_repeats_no_message_and_an_event_names_the_redrive_command() {
     let cluster = one_node().await;
     if start(&cluster, 1, "max_attempts = 1, prefetch = 1", None).await {
         send(&cluster, ["fail earlier".into(), "good".into()]);
@@ -211,7 +211,7 @@ async fn the_loss_of_all_nodes_at_once_makes_no_dead_letter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failing_schedule_runs_each_time_once_and_a_low_prefetch_is_pointed_out() {
+async fn a_failing_scheduled_message_runs_once_for_each_time_and_apply_warns_of_a_low_prefetch() {
     let mut cluster = one_node().await;
     let (program, runs_file) = (programs::folder().join("pando"), cluster.folder().join("runs"));
     let script = format!(
@@ -245,7 +245,7 @@ async fn a_failing_schedule_runs_each_time_once_and_a_low_prefetch_is_pointed_ou
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_tree_is_in_the_log_of_the_node_once() {
+async fn a_node_logs_the_failure_of_a_tree_only_once_even_if_the_node_restarts() {
     let mut cluster = one_node().await;
     cluster
         .apply("name = 't'\n[[children]]\nid = 'c'\ncommand = ['false']")

@@ -1,4 +1,4 @@
-//! Tests of the sends and asks that a child makes through its own node.
+//! Tests the sends and asks that a child makes through its own node.
 
 use std::fs;
 use std::time::Duration;
@@ -79,7 +79,7 @@ fn in_child(cluster: &Cluster, (socket, secret): &(String, String), line: &str) 
 }
 
 #[tokio::test]
-async fn a_child_sends_and_asks_within_its_tree_and_its_sends_to() {
+async fn a_child_may_send_and_ask_only_within_its_tree_and_to_the_mailboxes_in_its_key_sends_to() {
     let cluster = start().await;
     spec_file(&cluster, "lines", "a\nb\nc\n");
     for node in ["n1", "n2"] {

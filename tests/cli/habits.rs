@@ -1,4 +1,4 @@
-//! Tests of the commands that a new user types from habit, or copies from the help.
+//! Tests the commands that a new user types from habit, or copies from the help.
 
 use super::{TREE, one_node, pando, spec_file};
 

@@ -1,4 +1,4 @@
-//! Upgrades in place (handovers): a real node switches to a new program while its children keep running.
+//! Tests upgrades in place (handovers), in which a real node switches programs while its children keep running.
 
 use std::collections::BTreeMap;
 use std::fs;

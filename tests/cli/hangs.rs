@@ -1,4 +1,4 @@
-//! Tests of real Python workers whose async handler hangs in a thread.
+//! Tests real Python workers whose async handler hangs in a thread.
 
 use pando_tests::cluster::Cluster;
 
@@ -37,7 +37,7 @@ async fn worker() -> Cluster {
 }
 
 #[tokio::test]
-async fn a_key_goes_on_only_after_the_thread_of_its_hung_attempt_has_ended() {
+async fn the_next_message_of_a_key_runs_only_after_the_thread_of_a_hung_handler_has_ended() {
     let cluster = worker().await;
     for message in ["slow", "10 --key price", "20 --key price"] {
         pando(&cluster, &format!("send t/w {message}")).with_code(0);

@@ -1,4 +1,4 @@
-//! Tests of health checks, notifications and reloads of real processes.
+//! Tests health checks, notifications and reloads of real processes.
 
 use std::fs;
 
@@ -49,7 +49,7 @@ fn touch(cluster: &Cluster, name: &str) {
 }
 
 #[tokio::test]
-async fn checks_begin_after_a_slow_start_never_overlap_and_are_killed_whole() {
+async fn liveness_checks_begin_after_readiness_never_overlap_and_are_killed_with_their_subprocesses() {
     let cluster = one_node().await;
     // The daemon of each check holds the lock, so the next check notices if it has survived.
     let check =

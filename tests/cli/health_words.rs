@@ -26,7 +26,7 @@ fn assert_health(cluster: &Cluster, path: &str, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_pool_is_down_until_its_repair_and_a_pool_without_work_is_stopped() {
+async fn a_pool_shows_as_failed_until_its_spec_is_fixed_and_as_stopped_once_all_workers_are_stopped() {
     let cluster = Cluster::with(Options {
         voters: 1,
         ..Options::default()

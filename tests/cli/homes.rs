@@ -1,4 +1,4 @@
-//! Tests of children with `place.stay`, which stay on the node that has their folder.
+//! Tests children with `place.stay`, which stay on the node that has their folder.
 
 use std::fs;
 

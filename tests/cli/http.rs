@@ -1,4 +1,4 @@
-//! Tests of the HTTP API on real nodes. The client is curl, and every answer is compared with the OpenAPI document.
+//! Tests the HTTP API on real nodes. The client is curl, and every answer is compared with the OpenAPI document.
 
 mod access;
 mod client;

@@ -225,7 +225,7 @@ fn init_overwrites_nothing_and_writes_nothing_for_bad_input() {
 }
 
 #[test]
-fn check_points_to_a_file_of_the_command_that_is_not_sent() {
+fn pando_check_warns_if_the_command_needs_a_local_file_that_the_spec_does_not_send() {
     let project = Project::with(&[("app.py", "")]);
     let unsent = r#"add files = ["app.py"]"#;
     for (keys, hint) in [

@@ -1,4 +1,4 @@
-//! Tests of how upgrades and drains wait for running work, and warn before they interrupt it.
+//! Tests how upgrades and drains wait for running work, and warn before they interrupt it.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
@@ -35,7 +35,7 @@ fn waits_for(cluster: &Cluster, words: &[&str], awaited: &str, finish: impl FnOn
 }
 
 #[tokio::test]
-async fn a_node_with_connections_waits_for_the_jobs_of_other_nodes_until_the_timeout() {
+async fn upgrading_a_node_with_open_connections_waits_for_jobs_on_other_nodes_until_the_timeout() {
     if !needs::programs(&["python3"]) {
         return;
     }
@@ -103,7 +103,7 @@ async fn a_node_with_connections_waits_for_the_jobs_of_other_nodes_until_the_tim
 }
 
 #[tokio::test]
-async fn both_kinds_of_upgrade_wait_for_an_exec_on_their_node() {
+async fn an_upgrade_in_place_and_one_with_a_restart_both_wait_for_a_pando_exec_on_the_node() {
     let (installation, cluster) = Installation::with_cluster(1, 0).await;
     // A child with this name is no task.
     cluster

@@ -1,5 +1,5 @@
-//! Tests of jobs on real nodes that die at the worst moment. A new leader holds cron jobs back for one lease, so those tests use a short
-//! one.
+//! Tests jobs on real nodes that die just as a job is due or runs.
+//! A new leader holds cron jobs back for one lease, so those tests use a short one.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -70,7 +70,7 @@ async fn a_cron_job_never_runs_twice_for_one_time_if_the_leader_dies_at_that_mom
 }
 
 #[tokio::test]
-async fn after_downtime_the_missed_time_runs_and_does_not_go_to_the_old_session() {
+async fn a_cron_time_missed_while_the_only_node_was_down_runs_without_a_failure_after_its_restart() {
     let mut cluster = Cluster::with(Options {
         voters: 1,
         ..Options::short_lease()
@@ -148,7 +148,7 @@ async fn a_run_that_dies_with_its_node_has_failed_and_the_next_time_runs_elsewhe
 }
 
 #[tokio::test]
-async fn an_operator_sees_runs_and_pauses_jobs() {
+async fn an_operator_can_list_run_and_pause_jobs() {
     let cluster = Cluster::with(Options {
         voters: 1,
         http: true,

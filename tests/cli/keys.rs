@@ -1,4 +1,4 @@
-//! Tests of keys, state and expiries on the command line, in the status and in the metrics.
+//! Tests keys, state and expiries on the command line, in the status and in the metrics.
 
 use pando_supervision::RULES;
 use pando_tests::cluster::{Cluster, Options, SOON};
@@ -192,7 +192,7 @@ async fn the_status_names_a_paused_mailbox_and_its_overfull_target() {
 }
 
 #[tokio::test]
-async fn an_export_restores_state_and_outlasts_its_tree() {
+async fn state_set_imports_the_output_of_state_ls_and_state_outlives_its_tree_until_a_purge() {
     let cluster = actors().await;
     pando(&cluster, "ask k/actor a --key alice --id order-1").with_code(0);
     assert!(

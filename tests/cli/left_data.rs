@@ -120,7 +120,7 @@ async fn every_worker_keeps_its_rows_through_a_random_series_of_changes() {
 }
 
 #[tokio::test]
-async fn commands_name_the_data_that_they_leave_and_prune_only_a_named_folder() {
+async fn commands_warn_about_data_folders_that_they_leave_behind_and_prune_deletes_only_a_named_one() {
     let mut cluster = start(1).await;
     let folder = cluster.node("n2").data().join("work/t/db");
     write_spec(

@@ -1,4 +1,4 @@
-//! Tests of the command line against real nodes: its output, the names of JSON fields, and exit codes.
+//! Tests the command line against real nodes: its output, the names of JSON fields, and exit codes.
 
 use pando_tests::commands::{Ran, TREE, apply_with_mailboxes, one_node, pando, spec_file};
 

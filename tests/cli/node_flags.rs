@@ -1,4 +1,4 @@
-//! Tests of how `pando-node` reads its flags and environment variables.
+//! Tests how `pando-node` reads its flags and environment variables.
 
 use std::fs;
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Tests of `pando node upgrade` with real nodes.
+//! Tests `pando node upgrade` with real nodes.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -85,7 +85,7 @@ async fn a_node_switches_to_its_installed_program_only_if_that_is_safe() {
 }
 
 #[tokio::test]
-async fn without_connections_only_a_restart_waits_for_a_job() {
+async fn without_open_connections_node_upgrade_waits_for_a_job_only_with_the_flag_restart() {
     let folder = tempfile::tempdir().unwrap();
     let link = folder.path().join("pando-node");
     symlink(OTHER, &link).unwrap();

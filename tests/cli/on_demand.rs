@@ -1,4 +1,4 @@
-//! Tests of `pando spawn`, `pando despawn` and `pando run` on real processes.
+//! Tests `pando spawn`, `pando despawn` and `pando run` on real processes.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -282,7 +282,7 @@ async fn ten_thousand_children_wait_together_and_then_run_once_and_disappear() {
 }
 
 #[tokio::test]
-async fn the_files_of_a_mount_that_a_task_leaves_are_not_deleted() {
+async fn cleaning_up_the_folder_of_a_task_does_not_delete_the_files_of_a_mount_inside_it() {
     if !namespace::is_inside() {
         return namespace::run_again(&["--mount"]);
     }

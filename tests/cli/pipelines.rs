@@ -1,4 +1,4 @@
-//! Tests of secrets in a deployment pipeline, of the warnings of `pando check`, and of graceful stops.
+//! Tests secrets in a deployment pipeline, the warnings of `pando check`, and graceful stops.
 
 use super::health_checks::shows;
 use super::{one_node, pando, spec_file};
@@ -53,7 +53,7 @@ async fn check_refuses_a_service_on_a_fixed_port_and_warns_about_open_containers
 }
 
 #[tokio::test]
-async fn without_stop_group_a_subprocess_finishes_its_task() {
+async fn with_stop_group_false_the_stop_signal_does_not_reach_a_subprocess() {
     let cluster = one_node().await;
     let script = "trap 'touch finish; wait $!; echo the task ended with $?; exit' TERM\n\
                   sh -c 'touch up; until test -e finish; do sleep 0.05; done' & wait";

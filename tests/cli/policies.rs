@@ -1,4 +1,4 @@
-//! Tests of rolling updates, dependencies and isolation on real processes.
+//! Tests rolling updates, dependencies and isolation on real processes.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Tests of images that are pulled by name. The real skopeo only talks to a registry that the test has started on loopback.
+//! Tests images that are pulled by name.
+//! The real skopeo only talks to a registry that the test has started on loopback.
 
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
@@ -94,7 +95,7 @@ fn fails(ran: Ran, why: &str) {
 }
 
 #[tokio::test]
-async fn a_name_keeps_its_image_until_a_pull_and_the_cluster_needs_no_registry() {
+async fn an_image_tag_is_resolved_again_only_with_the_flag_pull_and_a_revert_needs_no_registry() {
     if !can_run() || !needs::programs(&["skopeo", "docker-registry"]) {
         return;
     }
@@ -143,7 +144,7 @@ async fn a_private_image_needs_the_login_of_the_client() {
 }
 
 #[tokio::test]
-async fn a_short_name_means_docker_hub_and_needs_skopeo() {
+async fn an_image_name_without_a_registry_is_pulled_from_docker_hub_with_skopeo() {
     let cluster = one_node().await;
     let without_programs = |word| run(&cluster, cluster.cli_command(&[word]).env("PATH", cluster.folder()));
     write_spec(&cluster, "'postgres:17'");

@@ -1,4 +1,4 @@
-//! Backward compatibility: this build opens the stored data of each release, and runs the programs written for it.
+//! Tests that this build opens the stored data of each release, and runs the programs written for it.
 
 mod answers;
 mod archive;

@@ -1,4 +1,4 @@
-//! Tests of following and cancelling messages by their ids, and of purging them by their last error.
+//! Tests following and cancelling messages by their ids, and purging them by their last error.
 
 use pando_protocol::role::Role;
 use pando_tests::cluster::{Cluster, SOON};

@@ -1,4 +1,4 @@
-//! Tests of the permissions of each role, on a voter and on an agent that forwards requests.
+//! Tests the permissions of each role, on a voter and on an agent that forwards requests.
 
 use pando_protocol::client::identity::Role;
 use pando_tests::cluster::{Cluster, Options};

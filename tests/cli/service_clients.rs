@@ -1,4 +1,4 @@
-//! Tests of the clients of a service: who may connect, how the child learns their addresses, and how they wait for a slow child.
+//! Tests who may connect to a service, how the child learns client addresses, and how clients wait for it.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -193,7 +193,7 @@ async fn a_restart_waits_for_an_answer_but_not_for_an_idle_connection() {
 }
 
 #[tokio::test]
-async fn the_wait_of_a_client_does_not_run_out_during_a_restart_and_a_reset_is_counted() {
+async fn a_restart_does_not_count_towards_the_service_wait_timeout_and_a_connection_reset_is_counted() {
     let Some(service) = Service::start(0, "drain = '1h', wait = '60s'", &format!("count = 1\n{LISTENS}")).await else {
         return;
     };
@@ -242,7 +242,7 @@ async fn a_worker_with_a_full_backlog_is_passed_over_for_its_neighbour() {
 }
 
 #[tokio::test]
-async fn an_early_answer_to_an_upload_arrives_well_before_the_reset() {
+async fn a_client_can_read_an_early_answer_to_its_upload_before_the_connection_is_reset() {
     let Some(service) = Service::start(1, "wait = '60s'", &format!("count = 2\n{LISTENS}")).await else {
         return;
     };
@@ -289,7 +289,7 @@ async fn clients_beyond_the_limit_show_in_the_metrics_and_in_the_status() {
 }
 
 #[tokio::test]
-async fn checks_ask_as_a_client_does_and_a_worker_that_is_no_longer_ready_gets_no_clients() {
+async fn http_checks_use_the_proxy_protocol_and_a_worker_that_is_no_longer_ready_gets_no_clients() {
     let host = if TcpListener::bind("[::1]:0").is_ok() {
         "::1"
     } else {

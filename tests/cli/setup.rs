@@ -1,4 +1,4 @@
-//! Tests of `pando setup` and of later upkeep: nightly backups, restoring one tree, and holding the version of the rules.
+//! Tests `pando setup` and later upkeep: nightly backups, restoring one tree, and holding the version of the rules.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -155,7 +155,7 @@ fn install(folder: &Path, node: &str) -> (String, BTreeMap<String, String>) {
 }
 
 #[test]
-fn labels_reach_all_nodes_or_one_and_stay_until_a_setup_names_others() {
+fn setup_sets_labels_for_all_nodes_or_for_one_and_keeps_them_unless_it_gets_new_ones() {
     let temporary = tempfile::tempdir().unwrap();
     let folder = temporary.path();
     assert!(
@@ -280,7 +280,7 @@ async fn the_nightly_job_of_the_manual_saves_a_backup_from_which_a_deleted_tree_
 }
 
 #[tokio::test]
-async fn one_voter_holds_the_rules_until_it_starts_without_the_flag() {
+async fn one_voter_with_hold_rules_blocks_a_new_rules_version_until_it_restarts_without_the_flag() {
     let own_flags = |node: &str| {
         if node == "n3" {
             vec!["--hold-rules=6".into()]
@@ -331,7 +331,7 @@ async fn one_voter_holds_the_rules_until_it_starts_without_the_flag() {
 }
 
 #[test]
-fn setup_says_what_one_and_two_machines_survive() {
+fn setup_warns_which_failures_a_cluster_of_one_or_two_nodes_cannot_survive() {
     let said = |nodes: &str| {
         let folder = tempfile::tempdir().unwrap();
         run(folder.path(), &format!("pando setup {nodes}")).with_code(0).stdout

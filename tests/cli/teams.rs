@@ -1,4 +1,4 @@
-//! Tests of personal identities and roles, revoked certificates, expiry warnings, and the dashboard behind a proxy.
+//! Tests personal identities and roles, revoked certificates, expiry warnings, and the dashboard behind a proxy.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -159,7 +159,7 @@ async fn a_revoked_certificate_is_refused_everywhere_and_a_new_one_of_that_name_
 }
 
 #[test]
-fn a_ca_without_a_cluster_renews_all_folders_and_warns_of_revoked_ones() {
+fn certs_renew_without_a_cluster_renews_all_certificates_and_warns_that_it_includes_revoked_ones() {
     let folder = tempfile::tempdir().unwrap();
     let run = |line: &str| {
         let mut command = Command::new(pando_tests::programs::folder().join("pando"));

@@ -1,4 +1,4 @@
-//! Tests of `pando top` in a terminal, with real nodes.
+//! Tests `pando top` in a terminal, with real nodes.
 
 use std::process::Stdio;
 
@@ -126,7 +126,7 @@ async fn top_shows_a_viewer_why_an_action_was_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_terminal_is_restored_after_a_signal_and_where_there_is_nothing_to_show() {
+async fn top_restores_the_terminal_after_sigterm_and_after_an_unknown_path() {
     let cluster = with_tree(1).await;
     let mut top = on_terminal(&cluster, &["top", "t"]);
     top.wait_for("the tree", SOON, |screen| screen.contains("─ stay"));

@@ -1,4 +1,4 @@
-//! Tests of users, secrets, and the resource limits and figures that need no cgroup. `.ci/cgroups` tests the others.
+//! Tests users, secrets, and the resource limits and figures that need no cgroup. `.ci/cgroups` tests the others.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};

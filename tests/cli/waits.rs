@@ -1,4 +1,4 @@
-//! Tests of the output of commands with and without `--wait`, also if the wait fails.
+//! Tests the output of commands with and without `--wait`, also if the wait fails.
 
 use pando_tests::cluster::{Cluster, SOON};
 use pando_tests::wait::wait_until;
@@ -20,7 +20,7 @@ fn says(cluster: &Cluster, line: &str, code: i32, parts: &[&str]) -> Ran {
 }
 
 #[tokio::test]
-async fn a_change_waits_for_its_result_or_says_that_it_has_only_begun() {
+async fn a_command_waits_for_its_result_with_the_flag_wait_and_otherwise_says_that_it_has_only_begun() {
     let cluster = one_node().await;
     write_spec(
         &cluster,
@@ -55,7 +55,7 @@ async fn a_change_waits_for_its_result_or_says_that_it_has_only_begun() {
 }
 
 #[tokio::test]
-async fn a_broken_deploy_shows_its_own_last_lines_as_text_and_the_way_back() {
+async fn a_failed_apply_shows_the_last_log_lines_of_the_new_version_and_suggests_pando_revert() {
     let cluster = one_node().await;
     write_spec(&cluster, "exec sleep infinity", "ready.exec = ['true']");
     let good = says(&cluster, "apply t.toml --wait", 0, &[]);
@@ -103,7 +103,7 @@ async fn a_reverted_update_shows_the_run_that_has_failed() {
 }
 
 #[tokio::test]
-async fn a_job_and_a_child_that_is_gone_show_their_last_lines() {
+async fn waiting_for_a_failed_job_or_spawned_child_shows_its_last_log_lines() {
     let cluster = one_node().await;
     for (keys, line) in [
         ("cron = '0 0 1 1 *'", "job run t/a --wait"),

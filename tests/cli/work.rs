@@ -1,4 +1,4 @@
-//! Tests of workers on a real node: finished work is not repeated, and a broken handler makes no dead letters.
+//! Tests workers on a real node: finished work is not repeated, and a broken handler makes no dead letters.
 
 use pando_protocol::mail::MAX_PAYLOAD;
 use pando_protocol::worker::{FromWorker, Line, Lines, MAX_LINE};

@@ -1,4 +1,4 @@
-//! Tests of a child that follows and cancels its messages with the Rust library, with real workers.
+//! Tests a child that follows and cancels its messages with the Rust library, with real workers.
 
 use std::fs;
 use std::path::Path;

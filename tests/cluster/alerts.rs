@@ -1,4 +1,4 @@
-//! Tests of `pando alert`, and that every view lists the same problems.
+//! Tests `pando alert`, and that every view lists the same problems.
 
 use std::fs;
 use std::time::Duration;
@@ -79,7 +79,7 @@ async fn is_called(cluster: &Cluster, id: &str, states: &[&str]) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn a_child_announces_problems_and_their_ends_also_after_a_failover_and_without_a_leader() {
+async fn pando_alert_reports_problems_and_their_ends_also_after_a_failover_and_without_a_leader() {
     let mut cluster = Cluster::with(Options {
         http: true,
         ..Options::default()
@@ -170,7 +170,7 @@ async fn the_pings_stop_while_a_call_fails_and_while_there_is_no_leader() {
 }
 
 #[tokio::test]
-async fn a_failing_ping_is_announced_and_repeated_even_if_the_memory_is_missing() {
+async fn pando_alert_keeps_reporting_a_failing_ping_even_if_the_path_in_its_flag_memory_is_missing() {
     let cluster = one_voter().await;
     let flags = "'--ping', 'test -e mended', '--ping-every', '1s', '--repeat', '1s', '--memory', '/alerts/typo'";
     cluster.bring_up(&announcer_with(&cluster, flags)).await;

@@ -1,4 +1,4 @@
-//! Tests of partial faults, and how Pando names their causes in `status`, on the dashboard, in the log and in a metric.
+//! Tests partial faults, and how Pando names their causes in `status`, on the dashboard, in the log and in a metric.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Tests of a wall clock that jumps, and of a node process that is paused for longer than its lease.
+//! Tests a wall clock that jumps, and a node process that is paused for longer than its lease.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use rustix::process::Signal;
 const PAUSE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wall_clock_may_jump_and_a_paused_node_wakes_up_without_its_children() {
+async fn a_wall_clock_jump_restarts_no_child_and_a_node_paused_beyond_its_lease_loses_its_children() {
     // A certificate is over when the wall clock says so, and a node whose clock is two years ahead would trust no other one
     // any more. That is not what this is about, so they are valid for longer.
     let validity = Duration::from_secs(5 * 365 * 24 * 3600);

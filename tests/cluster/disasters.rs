@@ -1,4 +1,4 @@
-//! Tests of second clusters, copied folders, damaged files, lost majorities and changed addresses.
+//! Tests second clusters, copied folders, damaged files, lost majorities and changed addresses.
 
 mod addresses;
 mod copies;

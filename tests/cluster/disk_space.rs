@@ -68,7 +68,7 @@ async fn one_child_fills(script: &str, unit: &str) {
 }
 
 #[test]
-fn logs_make_room_for_themselves_and_a_quiet_child_keeps_its_own() {
+fn the_logs_of_a_noisy_child_are_trimmed_before_the_disk_fills_and_a_quiet_child_keeps_its_logs() {
     in_namespace(async {
         let size = DISK / 4;
         let cluster = Cluster::with(Options {
@@ -221,7 +221,7 @@ fn a_child_that_fails_on_the_disk_that_it_has_filled_escalates_but_does_not_move
 }
 
 #[tokio::test]
-async fn a_child_for_every_node_is_not_gone_while_its_node_is_drained() {
+async fn prune_keeps_the_folder_of_a_child_with_count_every_node_while_its_node_is_drained() {
     let mut cluster = Cluster::with(Options {
         voters: 1,
         ..Options::default()

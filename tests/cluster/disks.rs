@@ -1,4 +1,4 @@
-//! Tests of real nodes with full disks. They report the fault, the others go on, and no acknowledged write is lost.
+//! Tests real nodes with full disks. They report the fault, the others go on, and no acknowledged write is lost.
 //!
 //! ```text
 //!   test ── namespace of mounts ─┬─ n1 … its data folder: a disk of some MiB, filled and freed by the test
@@ -129,7 +129,7 @@ fn one_of_two_voters_that_stops_reports_its_deleted_log_while_a_write_waits_for_
 }
 
 #[test]
-fn the_only_voter_that_stops_may_fill_the_disk_with_its_state() {
+fn the_only_voter_may_use_the_reserved_disk_space_to_save_its_state_at_shutdown() {
     in_namespace(async {
         let (mut cluster, written) = only_voter_without_room().await;
         let data = cluster.node("n1").data();

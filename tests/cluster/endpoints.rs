@@ -1,4 +1,4 @@
-//! Tests of clients that first reach a node without data or without a leader.
+//! Tests clients that first reach a node without data or without a leader.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -56,7 +56,7 @@ async fn without_a_leader_a_read_soon_shows_the_last_known_state() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_stream_through_an_agent_is_an_answer() {
+async fn events_and_logs_without_output_succeed_through_an_agent() {
     let cluster = Cluster::with(Options {
         voters: 1,
         agents: 1,
@@ -89,7 +89,7 @@ async fn an_agent_asks_the_next_voter_where_the_first_finds_no_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_leader_a_change_ends_within_its_timeout_and_a_signal_is_no_refusal() {
+async fn without_a_leader_apply_and_kill_exit_with_3_and_apply_keeps_its_timeout() {
     let mut cluster = Cluster::with(Options::short_lease()).await;
     cluster.bring_up(&tree()).await;
     let home = cluster.home("/t/a").await;

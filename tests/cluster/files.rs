@@ -289,7 +289,7 @@ fn pack(cluster: &Cluster, script: &str) {
 }
 
 #[tokio::test]
-async fn a_release_with_the_same_times_runs_its_own_code_and_a_conflict_stops_nothing() {
+async fn new_files_with_unchanged_timestamps_take_effect_and_a_file_conflict_is_refused_without_a_restart() {
     if !needs::programs(&["python3", "xz"]) {
         return;
     }
@@ -321,7 +321,7 @@ async fn a_release_with_the_same_times_runs_its_own_code_and_a_conflict_stops_no
 }
 
 #[tokio::test]
-async fn a_file_that_loses_its_majority_during_an_apply_is_sent_again() {
+async fn apply_uploads_a_file_again_if_the_voters_lose_it_before_the_spec_is_committed() {
     let mut cluster = one_voter(0).await;
     let stored = cluster
         .node("n1")

@@ -1,4 +1,4 @@
-//! Tests of nodes whose file system is frozen, or whose guard is stopped.
+//! Tests nodes whose file system is frozen, or whose guard is stopped.
 //!
 //! The frozen disk holds the node's data folder, its certificate and its own log. The tests that freeze it need root, because they
 //! make a loop device. Each runs itself again in a namespace of mounts.
@@ -151,7 +151,7 @@ async fn freeze_under_load(voters: usize, leader: &str) {
 
 #[test]
 #[ignore = "sends 80 MiB; .ci/long runs it"]
-fn a_frozen_leader_with_too_much_unsynced_is_replaced_and_no_child_is_lost() {
+fn a_frozen_leader_with_too_many_unsynced_bytes_is_replaced_and_no_child_is_lost() {
     in_namespace(async {
         let (cluster, mut disk) = three_nodes(3, GATE_TIMERS).await;
         for (tree, spec) in [("/steady", STEADY), ("/load", LOAD)] {
@@ -179,7 +179,7 @@ fn a_frozen_leader_with_too_much_unsynced_is_replaced_and_no_child_is_lost() {
 }
 
 #[test]
-fn a_node_keeps_a_new_session_alive_while_it_cannot_record_it() {
+fn a_node_with_a_hanging_disk_renews_its_new_session_but_starts_no_child_until_it_is_stored() {
     in_namespace(async {
         let (mut cluster, mut disk) = three_nodes(1, GATE_TIMERS).await;
         cluster

@@ -1,4 +1,4 @@
-//! Tests of a node whose guard answers late.
+//! Tests a node whose guard answers late.
 
 use pando_protocol::view::State;
 use pando_tests::cluster::{Cluster, Options, SOON, send, state_of};
@@ -22,7 +22,7 @@ shutdown = "1s"
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_late_guard_costs_only_the_children_that_need_fencing() {
+async fn if_its_guard_hangs_a_node_kills_only_the_children_that_need_fencing() {
     let mut cluster = Cluster::with(Options {
         voters: 1,
         ..Options::short_lease()

@@ -1,4 +1,4 @@
-//! Tests of the health endpoints and Prometheus metrics, while a cluster loses its majority and regains it.
+//! Tests the health endpoints and Prometheus metrics, while a cluster loses its majority and regains it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

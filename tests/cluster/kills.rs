@@ -1,4 +1,4 @@
-//! A stress test that kills nodes, guards, reapers, the leader and children during drains, changes of voters and group restarts.
+//! Kills nodes, guards, reapers and children during drains, changes of voters and group restarts, as a stress test.
 //! No child runs twice at once, no group has two generations at once, and only crashes are charged.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -373,7 +373,7 @@ fn kill(cluster: &mut Cluster, victim: Victim, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_guard_died_tells_the_cluster_that_nothing_is_left_before_it_ends() {
+async fn a_node_whose_guard_dies_sends_an_obituary_and_its_child_moves_without_running_twice() {
     let mut cluster = Cluster::start().await;
     cluster.apply(&spec(&cluster)).await;
     cluster.whole("/t").await;

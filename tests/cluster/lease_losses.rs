@@ -17,7 +17,7 @@ async fn lost_for(cluster: &Cluster, node: &str, reason: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_tells_its_own_pause_from_voters_that_it_cannot_reach() {
+async fn a_node_reports_whether_its_own_pause_or_unreachable_voters_ended_its_lease() {
     let mut cluster = Cluster::with(Options {
         voters: 1,
         agents: 1,

@@ -40,7 +40,7 @@ pub fn alone(timers: Timers) -> Options {
 }
 
 #[tokio::test]
-async fn a_lone_node_survives_a_pause_and_returns_to_the_usual_lease_once_it_has_company() {
+async fn a_single_node_survives_a_pause_with_a_long_lease_and_gets_the_usual_lease_when_a_node_joins() {
     let is_long = std::env::var_os("PANDO_LONG").is_some();
     let mut cluster = Cluster::with(alone(Timers::Shipped)).await;
     has_lease(&cluster, 30.0).await;

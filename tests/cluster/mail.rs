@@ -1,4 +1,4 @@
-//! Tests of mailboxes with real workers. Each message ends as done or as a dead letter, and the counts are exact.
+//! Tests mailboxes with real workers. Each message ends as done or as a dead letter, and the counts are exact.
 
 use std::path::Path as FilePath;
 use std::process::{Command, Stdio};
@@ -196,7 +196,7 @@ async fn an_ask_whose_worker_dies_waits_for_the_next_attempt_or_fails_fast_on_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_handling_timeout_counts_for_the_message_that_a_worker_works_on() {
+async fn a_changed_handling_timeout_applies_to_the_message_that_is_already_running() {
     if !needs::programs(&["python3"]) {
         return;
     }

@@ -1,4 +1,4 @@
-//! Tests of clusters of real `pando-node` processes under signals, partitions, and full or frozen disks.
+//! Tests clusters of real `pando-node` processes under signals, partitions, and full or frozen disks.
 //!
 //! These tests are one program because they mostly wait, and Cargo runs one program after another.
 

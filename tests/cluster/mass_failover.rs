@@ -1,4 +1,5 @@
-//! Tests the failover of hundreds of children from one node. They start at a limited rate, and the leader keeps answering.
+//! Tests the failover of hundreds of children from one node.
+//! They start at a limited rate, and the leader keeps answering.
 
 use std::fs;
 use std::path::Path;

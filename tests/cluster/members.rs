@@ -1,4 +1,4 @@
-//! Tests of adding, removing and replacing voters while the cluster runs.
+//! Tests adding, removing and replacing voters while the cluster runs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -340,7 +340,7 @@ fn members_call() -> Call {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_founder_that_lost_its_data_joins_its_cluster_and_begins_no_other() {
+async fn the_first_voter_rejoins_its_cluster_after_losing_its_data_and_creates_no_new_cluster() {
     let mut cluster = one_voter(0).await;
     for node in ["n2", "n3"] {
         join(&mut cluster, node, "n1");

@@ -1,4 +1,4 @@
-//! Tests of removing a dead node, and of quarantining a child.
+//! Tests removing a dead node, and quarantining a child.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Tests of children that keep running while their node is cut off: `on_disconnect = "continue"` and `stop_after` on real processes.
+//! Tests real children with `on_disconnect = "continue"` or `stop_after` while their node is cut off.
 //!
 //! Each test runs itself again in namespaces of its own. Each of its three nodes has a network there, as a machine would.
 
@@ -83,7 +83,7 @@ fn a_web_pool_serves_every_machine_while_all_links_are_cut() {
 }
 
 #[test]
-fn one_outage_does_not_make_a_harmless_job_a_dead_letter() {
+fn one_network_outage_of_all_nodes_does_not_make_a_running_message_a_dead_letter() {
     on_three_machines(async |cluster| {
         let pando = pando_tests::programs::folder().join("pando");
         let pool = format!("id = 'pool'\ncount = 3\ncommand = [{pando:?}, 'work', '--', 'sleep', '7']\nmailbox = {{}}");
@@ -160,7 +160,7 @@ fn the_last_voter_serves_its_clients_and_restarts_a_worker_that_crashes_or_hangs
 }
 
 #[test]
-fn a_copy_that_was_replaced_stops_with_its_grace_before_its_node_starts_the_child_again() {
+fn a_replaced_copy_gets_its_grace_period_before_its_node_starts_the_child_again() {
     on_three_machines(async |cluster| {
         let witness = Witness::start(&cluster, "on_disconnect = 'continue'\nshutdown = '20s'", GRACE).await;
         cut_off(&witness.home);
@@ -194,7 +194,7 @@ fn a_copy_that_was_replaced_stops_with_its_grace_before_its_node_starts_the_chil
 }
 
 #[test]
-fn a_copy_goes_on_if_the_majority_had_no_place_for_a_replacement() {
+fn a_cut_off_child_with_on_disconnect_continue_keeps_its_process_if_no_node_could_replace_it() {
     on_three_machines(async |cluster| {
         let witness = Witness::start(&cluster, "on_disconnect = 'continue'\nplace.require = ['host=n3']", 0).await;
         cut_off("n3");

@@ -1,4 +1,5 @@
-//! Tests that no problem is left after a trouble has met an operator's action. The rules run with a simulated clock.
+//! Tests that no problem remains after each fault is combined with each action of an operator.
+//! The rules run with a simulated clock.
 
 use pando_node_api::problems::{Observations, ProblemMemory};
 use pando_protocol::problem::Problem;

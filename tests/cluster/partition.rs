@@ -1,5 +1,5 @@
-//! Tests of a real network partition, made with nft between three network namespaces. In one test, the guard of the
-//! isolated node also hangs.
+//! Tests a real network partition, made with nft between three network namespaces.
+//! In one test, the guard of the isolated node also hangs.
 //!
 //! A store outside the cluster checks the fencing tokens of the writes that it gets.
 

@@ -1,4 +1,4 @@
-//! Tests of nodes in containers that lose power, and start again in the same data folders.
+//! Tests nodes in containers that lose power, and start again in the same data folders.
 
 use std::fs;
 use std::process::Command;
@@ -128,7 +128,7 @@ async fn needs_an_operator(cluster: &mut Cluster, cause: &str) {
 }
 
 #[test]
-fn a_copied_lock_or_another_machine_id_proves_nothing_and_the_problem_names_the_way_out() {
+fn a_kept_child_needs_an_operator_if_its_node_returns_with_a_copied_lock_or_another_machine_id() {
     with_own_mounts(async {
         let mut cluster = in_containers(alone(Timers::SHORT)).await;
         cluster.bring_up(&databases(&["n1"])).await;

@@ -1,4 +1,4 @@
-//! Tests of problems that take minutes or hours to show. They run the rules with a simulated clock.
+//! Tests problems that take minutes or hours to show, by running the rules with a simulated clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,7 +105,7 @@ fn affected(watched: &mut Watched) -> Vec<String> {
 }
 
 #[test]
-fn a_problem_that_takes_the_place_of_another_affects_its_subject() {
+fn a_problem_that_replaces_another_lists_the_subject_of_the_earlier_one_as_affected() {
     let mut watched = Watched::with("when_spent = 'hold'", &[("web", "count = 3")]);
     watched.world.crash_times("/t/web/0", 6);
     assert_eq!(affected(&mut watched), ["member:/t/web/0 /t/web"]);
@@ -134,7 +134,7 @@ fn the_workers_of_a_pool_share_a_problem() {
 }
 
 #[test]
-fn a_repair_during_a_pause_ends_the_problem_of_a_pool_and_of_its_dependents() {
+fn a_restart_or_a_new_spec_ends_the_problem_of_a_failed_pool_and_its_dependents_before_the_next_try() {
     let repairs: [fn(&mut World); 2] = [
         |world| world.restart("/t/db"),
         |world| {
@@ -258,7 +258,7 @@ fn crashes_from_before_a_repair_do_not_count() {
 }
 
 #[test]
-fn neither_a_try_nor_a_change_to_a_sibling_is_a_repair() {
+fn the_problem_of_a_failed_tree_ends_with_a_change_to_the_crashing_child_but_not_to_a_sibling() {
     let root = "edition = 3\nwhen_spent = 'escalate'";
     let spec = |a, b| written(&format!("name = 't'\n{root}"), &[("a", a), ("b", b)]);
     let mut watched = Watched::with(root, &[("a", ""), ("b", "")]);
@@ -356,7 +356,7 @@ fn a_problem_quotes_the_newest_cause_and_says_if_its_subject_runs_again() {
 }
 
 #[test]
-fn a_flapping_dependency_is_one_problem_from_its_first_return_on() {
+fn repeated_outages_of_a_dependency_are_listed_as_one_continuous_problem() {
     // The last one never spends a budget.
     for (root, keys, period) in [
         ("edition = 3", "", 100),
@@ -388,7 +388,7 @@ fn a_flapping_dependency_is_one_problem_from_its_first_return_on() {
 }
 
 #[test]
-fn a_repair_or_half_an_hour_separates_two_failures() {
+fn a_failure_after_a_manual_restart_or_half_an_hour_later_counts_as_a_new_problem() {
     let separations: [fn(&mut Watched); 2] = [
         |watched| watched.world.restart("/t"),
         |watched| _ = watched.after(1_800),
@@ -465,7 +465,7 @@ fn a_child_that_keeps_exiting_with_0_is_not_called_failing() {
 }
 
 #[test]
-fn a_halted_revert_advises_no_further_revert_and_its_advice_works() {
+fn a_halted_revert_suggests_applying_the_spec_again_instead_of_another_revert_and_that_works() {
     let spec = |cwd| {
         let keys = format!("count = 2\ncwd = '{cwd}'\nupdate.healthy_for = '1s'");
         written("edition = 3\nname = 't'", &[("web", &keys)])

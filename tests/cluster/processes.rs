@@ -1,4 +1,4 @@
-//! Tests of signals that hit several processes of a node at once, and of the reports about a child's processes.
+//! Tests signals that hit several processes of a node at once, and the reports about a child's processes.
 
 use std::fs;
 use std::time::Duration;

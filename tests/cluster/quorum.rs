@@ -1,5 +1,6 @@
-//! Tests the loss of two of three nodes. The survivor stops its children with its lease, unless they are kept, and reports
-//! the outage. When a node returns, no child runs twice and no state is lost.
+//! Tests the loss of two of three nodes.
+//! The survivor stops its children with its lease, unless they are kept, and reports the outage.
+//! When a node returns, no child runs twice and no state is lost.
 
 use std::path::PathBuf;
 

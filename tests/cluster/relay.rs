@@ -1,4 +1,4 @@
-//! A proxy in front of a node, with which a test drops or delays datagrams and streams.
+//! Puts a proxy in front of a node, with which a test drops or delays datagrams and streams.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

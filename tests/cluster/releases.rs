@@ -1,4 +1,4 @@
-//! Rolling upgrades and downgrades between real builds of earlier releases and this build.
+//! Tests rolling upgrades and downgrades between real builds of earlier releases and this build.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Tests of renewing certificates while the nodes run.
+//! Tests renewing certificates while the nodes run.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ fn copied(from: &Path, to: PathBuf) -> PathBuf {
 /// The certificates with which the nodes began expire in this test, so that every connection that is made at its end was made
 /// with renewed ones: by clients, between nodes in both directions over QUIC and TCP, and by a guard.
 #[tokio::test(flavor = "multi_thread")]
-async fn renewed_certificates_are_taken_over_without_a_restart() {
+async fn nodes_load_renewed_certificates_without_a_restart() {
     // Built before, so that the time of the certificates is not spent on that.
     programs::folder();
     let mut cluster = Cluster::with(Options {

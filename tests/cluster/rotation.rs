@@ -1,4 +1,4 @@
-//! A helper that keeps replacing voters while nodes die. Three of `n1` to `n4` vote, and the fourth is joining or leaving.
+//! Keeps replacing voters while nodes die. Three of `n1` to `n4` vote, and the fourth is joining or leaving.
 //!
 //! ```text
 //!   outside, empty ── add ──► learner ── promote ──► voter, one of four ── remove another one ──► outside, with a log

@@ -1,4 +1,4 @@
-//! Tests of hundreds of simulated agents that join and leave a cluster of real nodes, while its voters change.
+//! Tests hundreds of simulated agents that join and leave a cluster of real nodes, while its voters change.
 //!
 //! Each agent is a certificate, a socket and what a runner says; it runs no processes. It knows one voter to begin with and
 //! learns the others from the leader, as real ones do.

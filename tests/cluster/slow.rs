@@ -1,4 +1,4 @@
-//! Tests of slow disks and slow links that the simulator does not model. A slow node must not count as dead.
+//! Tests slow disks and slow links that the simulator does not model. A slow node must not count as dead.
 //!
 //! The ignored tests use up most of a shipped lease on purpose, so run them one at a time.
 
@@ -44,7 +44,7 @@ async fn with_fsyncs_of_two_seconds_a_leader_is_elected_and_writes_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_waits_for_a_slow_log_but_not_for_one_that_stands_still() {
+async fn a_write_succeeds_on_slow_disks_and_fails_if_the_disks_hang() {
     if !needs::programs(&["cc"]) {
         return;
     }

@@ -1,4 +1,4 @@
-//! Tests that cluster time continues across changes of the leader, so that the windows of restart budgets keep their length.
+//! Tests that cluster time continues across changes of the leader, so that budget windows keep their length.
 
 use std::time::{Duration, Instant};
 

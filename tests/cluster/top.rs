@@ -1,4 +1,4 @@
-//! Tests of `pando top` over a slow link, and over one that is cut.
+//! Tests `pando top` over a slow link, and over one that is cut.
 
 use std::time::Duration;
 

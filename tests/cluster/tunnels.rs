@@ -1,4 +1,4 @@
-//! Tests of the connections to a service after the machine of a client vanishes.
+//! Tests the connections to a service after the machine of a client vanishes.
 
 use std::collections::BTreeSet;
 use std::fs;

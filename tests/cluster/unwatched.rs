@@ -1,4 +1,4 @@
-//! Tests of slow or silent faults in an unattended cluster. It survives them, or lists them as problems.
+//! Tests slow or silent faults in an unattended cluster. It survives them, or lists them as problems.
 
 use std::fs;
 use std::net::UdpSocket;
@@ -23,7 +23,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 const ENTRY: &str = "10.78.0.2:18080";
 
 #[tokio::test]
-async fn a_node_lasts_as_long_as_its_ca_and_a_shorter_life_is_critical_in_its_last_week() {
+async fn node_certificates_last_as_long_as_the_ca_and_an_expiry_within_a_week_is_critical() {
     let cluster = one_node().await;
     let days = |folder: &str| {
         let end = Identity::load(&cluster.folder().join(folder)).unwrap().valid_until();
@@ -45,7 +45,7 @@ async fn a_node_lasts_as_long_as_its_ca_and_a_shorter_life_is_critical_in_its_la
 }
 
 #[tokio::test]
-async fn the_end_of_the_ca_is_a_problem() {
+async fn an_expiring_ca_certificate_is_listed_as_a_problem() {
     let mut cluster = Cluster::with(Options {
         voters: 1,
         validity: DAY * 4_000,
@@ -217,7 +217,7 @@ fn a_child_on_a_second_disk_keeps_its_changes_and_both_a_conflict_and_a_full_dis
 }
 
 #[tokio::test]
-async fn a_voter_without_its_data_is_a_problem_until_the_data_is_back_or_a_restore_or_an_apply() {
+async fn lost_cluster_data_is_a_problem_until_the_data_returns_or_a_backup_or_a_spec_is_applied() {
     let mut cluster = one_node().await;
     let copy = cluster.folder().join("n1/identity/last-cluster.id");
     let read = async || fs::read_to_string(&copy).unwrap_or_default();

@@ -8,7 +8,7 @@ use pando_tests::programs;
 use pando_tests::wait::wait_until;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_key_needs_new_voters_and_runs_only_on_new_nodes() {
+async fn a_new_spec_key_needs_upgraded_voters_and_its_child_runs_only_on_upgraded_nodes() {
     a_new_key_waits_for_upgrades_from(env!("CARGO_BIN_EXE_older-node").into(), 1).await;
 }
 

@@ -1,4 +1,4 @@
-//! Tests that a write on any node reaches the leader and applies once, even if its reply is lost and the leader is killed.
+//! Tests that a write on any node applies once, even if its reply is lost and the leader is killed.
 
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Call, Change, Reply, Write};

@@ -1,5 +1,5 @@
-//! Runs the target that `$PANDO_FUZZ_TARGET` names under libFuzzer. It first writes the seeds of that target into the
-//! folder `$PANDO_FUZZ_CORPUS`.
+//! Runs the fuzz target that `$PANDO_FUZZ_TARGET` names under libFuzzer.
+//! It first writes the seeds of that target into the folder `$PANDO_FUZZ_CORPUS`.
 #![no_main]
 
 #[path = "../wire/counting.rs"]

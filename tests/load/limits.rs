@@ -1,4 +1,4 @@
-//! Tests of the documented size limits, through the command line.
+//! Tests the documented size limits, through the command line.
 
 use pando_tests::cluster::{Cluster, Options};
 use pando_tests::limits;

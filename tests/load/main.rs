@@ -1,4 +1,5 @@
-//! Tests of real nodes under load and at their limits. They run one at a time, because each may use the whole machine.
+//! Tests real nodes under load and at their limits.
+//! The tests run one at a time, because each may use the whole machine.
 
 mod leases;
 mod limits;

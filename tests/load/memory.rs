@@ -31,7 +31,7 @@ async fn fill(cluster: &Cluster) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the whole machine; `.ci/long load` runs it"]
-async fn the_voter_with_the_least_memory_decides_and_a_purge_makes_room_again() {
+async fn the_voter_with_the_least_memory_limits_messages_and_specs_and_a_purge_frees_room() {
     let _alone = crate::MACHINE.lock().await;
     let own_flags = |name: &str| {
         if name == "n3" {
@@ -64,7 +64,7 @@ async fn the_voter_with_the_least_memory_decides_and_a_purge_makes_room_again() 
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the whole machine; `.ci/long load` runs it"]
-async fn a_limit_on_the_address_space_fills_the_mailbox_and_ends_no_voter() {
+async fn under_an_address_space_limit_a_mailbox_reports_that_it_is_full_and_no_voter_dies() {
     let _alone = crate::MACHINE.lock().await;
     let mut cluster = Cluster::with(Options::shipped_timers()).await;
     for node in cluster.nodes() {
@@ -91,7 +91,7 @@ async fn a_limit_on_the_address_space_fills_the_mailbox_and_ends_no_voter() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the whole machine; `.ci/long load` runs it"]
-async fn the_smallest_node_takes_the_largest_message_and_refuses_large_specs_in_time() {
+async fn a_node_with_minimal_memory_accepts_the_largest_message_and_refuses_specs_that_do_not_fit() {
     let _alone = crate::MACHINE.lock().await;
     let cluster = Cluster::with(Options {
         voters: 1,

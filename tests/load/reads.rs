@@ -26,7 +26,7 @@ fn done_at(cluster: &Cluster, node: &str, words: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the whole machine; `.ci/long load` runs it"]
-async fn answers_of_more_than_a_frame_come_through_every_kind_of_node() {
+async fn an_answer_larger_than_one_network_frame_arrives_complete_through_voters_and_agents() {
     let _alone = crate::MACHINE.lock().await;
     let cluster = Cluster::with(Options {
         agents: 1,
@@ -51,7 +51,7 @@ async fn answers_of_more_than_a_frame_come_through_every_kind_of_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the whole machine; `.ci/long load` runs it"]
-async fn in_a_crowd_of_readers_status_shows_the_last_change_and_a_tree_is_answered() {
+async fn status_and_tree_show_the_newest_change_while_many_clients_poll_the_status() {
     let _alone = crate::MACHINE.lock().await;
     let cluster = Cluster::start().await;
     cluster.apply(&waiting("many", 1_000)).await;

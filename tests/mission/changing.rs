@@ -1,4 +1,4 @@
-//! Tests of the commands that change a cluster, and of their output.
+//! Tests the commands that change a cluster, and their output.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;

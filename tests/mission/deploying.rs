@@ -1,4 +1,4 @@
-//! Tests of checking and applying specs, and of programs that are sent with their spec.
+//! Tests checking and applying specs, and programs that are sent with their spec.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -98,7 +98,7 @@ async fn a_large_folder_arrives_with_its_links_and_empty_folders_and_without_wha
 }
 
 #[tokio::test]
-async fn apply_says_so_if_nothing_runs_its_spec() {
+async fn apply_reports_if_the_tree_is_stopped_or_no_node_matches_a_child_with_count_every_node() {
     let cluster = one_node().await;
     let job = |program| format!("name = 't'\n[[children]]\nid = 'j'\njob = true\ncommand = ['{program}']");
     spec_file(&cluster, "t.toml", &job("true"));

@@ -307,7 +307,7 @@ async fn a_drain_waits_for_a_group_that_is_down_until_its_delay_is_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drain_that_is_asked_again_waits_for_what_still_starts_elsewhere() {
+async fn a_repeated_drain_waits_until_the_moved_children_are_ready() {
     let cluster = Cluster::with(Options {
         own_flags: labelled,
         ..Options::default()

@@ -1,4 +1,5 @@
-//! Tests of `rest_for_one` and `one_for_all` over three nodes: A on n1, B on n2, C on n3. Each child records its own lifetime.
+//! Tests `rest_for_one` and `one_for_all` over three nodes: A on n1, B on n2, C on n3.
+//! Each child records its own lifetime.
 //! If there is an agent n4, it may replace n3.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Tests of `pando logs`, and of the text of children in the output of other commands.
+//! Tests `pando logs`, and the text of children in the output of other commands.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -127,7 +127,7 @@ async fn a_reader_that_pauses_gets_every_line() {
 }
 
 #[tokio::test]
-async fn a_follower_gets_each_line_once_while_nodes_join_and_restart() {
+async fn logs_follow_prints_each_line_once_while_nodes_join_and_restart() {
     let mut cluster = one_node().await;
     cluster.bring_up(&format!("name = 't'\n{}", child("a", "true"))).await;
     // All lines have the same time, so only their positions tell them apart.

@@ -1,4 +1,4 @@
-//! Tests of the mailbox commands that need no worker: sending, refusals, inspection, dead letters and redrives.
+//! Tests the mailbox commands that need no worker: sending, refusals, inspection, dead letters and redrives.
 
 use std::fs;
 

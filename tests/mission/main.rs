@@ -1,4 +1,4 @@
-//! Tests of Pando's main promises on real nodes, as a part of `cargo quick-test`.
+//! Tests Pando's main promises on real nodes, as a part of `cargo quick-test`.
 //!
 //! A test here takes a few seconds, and passes on a busy machine. It needs no root, no fixed port and no program that the README
 //! does not name. Other tests of real nodes belong in `tests/cli` or `tests/cluster`.

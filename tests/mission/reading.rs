@@ -1,4 +1,4 @@
-//! Tests of the commands that only read, with every documented JSON field and its value.
+//! Tests the commands that only read, with every documented JSON field and its value.
 
 use pando_tests::cluster::{Cluster, SOON};
 use pando_tests::commands::{TREE, one_node, pando, spec_file};

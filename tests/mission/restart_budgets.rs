@@ -1,4 +1,4 @@
-//! Tests of backoff, restart budgets and escalation on real processes. Each child records its own start times.
+//! Tests backoff, restart budgets and escalation on real processes. Each child records its own start times.
 //! The test program `supervision` checks the same rules without processes.
 
 use std::fs;
@@ -30,7 +30,7 @@ async fn fails(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restarts_are_paced_and_equal_endings_fold() {
+async fn restarts_follow_the_backoff_and_equal_crashes_share_one_history_entry() {
     let cluster = Cluster::start().await;
     let starts_file = file(&cluster);
     let command = stamping(&starts_file, "echo boom >&2; exit 1");
@@ -143,7 +143,7 @@ async fn delay_after(cluster: &Cluster, millis: u64) -> (f64, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nested_supervisors_make_nine_starts_and_the_root_shows_the_original_cause() {
+async fn nested_restart_budgets_multiply_and_the_failed_root_shows_the_original_crash() {
     let cluster = Cluster::with(Options {
         http: true,
         ..Options::default()

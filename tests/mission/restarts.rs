@@ -34,7 +34,7 @@ fn used(bytes: &[u8]) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_is_filled_ahead_only_if_the_rules_are_not_held() {
+async fn the_raft_log_file_is_preallocated_only_from_rules_version_8_on() {
     for (rules, is_filled) in [(7, false), (8, true)] {
         let flags = vec![format!("--hold-rules={rules}")];
         let mut cluster = Cluster::with(Options {
@@ -262,7 +262,7 @@ async fn a_node_keeps_running_if_its_own_log_cannot_be_written() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_voter_alone_is_a_cluster_and_agents_join_it_by_a_session() {
+async fn a_single_voter_forms_a_cluster_that_agents_can_join() {
     let mut cluster = Cluster::with(Options {
         voters: 1,
         agents: 2,

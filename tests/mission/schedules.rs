@@ -1,4 +1,4 @@
-//! Tests of scheduled messages and cron schedules on real nodes that die at the worst moment.
+//! Tests scheduled messages and cron schedules on real nodes that die just as a message is due.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ async fn fired(cluster: &Cluster, payload: &str) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn each_time_fires_once_although_the_leader_dies_at_that_moment() {
+async fn a_scheduled_message_is_sent_once_although_the_leader_dies_at_its_scheduled_time() {
     let mut cluster = Cluster::start().await;
     paused_with(
         &cluster,

@@ -1,4 +1,4 @@
-//! A few schedules in the simulator: its determinism, and the fencing of a node that is cut off.
+//! Tests that the simulator is deterministic, and that a simulated node that is cut off is fenced.
 
 use crate::running::{assert_in_order, simulate, simulate_with_logs};
 

@@ -1,4 +1,4 @@
-//! Tests of applying changed specs to real processes.
+//! Tests applying changed specs to real processes.
 
 use pando_protocol::view::State;
 use pando_tests::cluster::{Cluster, SOON};

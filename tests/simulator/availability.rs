@@ -1,4 +1,4 @@
-//! The checks of availability: a child is interrupted only if the faults required it, and a majority makes progress.
+//! Checks that a child is interrupted only if the faults required it, and that a majority makes progress.
 //!
 //! A machine is *served* while it runs and reaches a voter that reaches the leader or could elect one, except during an
 //! election or the search for a detour after a fault. Each of these has a limit. Slow disks, thin links and lost packets do not change that.

@@ -1,4 +1,4 @@
-//! Checks that a node which was lost lately, or which cannot write, attracts no work.
+//! Checks that placement avoids a node that was lost recently or cannot write to its disk.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Replaces the C library's sources of randomness and its wall clock, so that one seed decides a whole run. It also
-//! reports each sync to `durable`, and lets writes fail on a full disk.
+//! Replaces the C library's sources of randomness and its wall clock, so that one seed decides a whole run.
+//! It also reports each sync to `durable`, and lets writes fail on a full disk.
 //!
 //! Hash maps, tokio, TLS and election timeouts all draw from `getrandom` in the end. `ring` reaches it through `syscall`.
 //! Only the thread that called [`seed`] gets played values.

@@ -1,4 +1,4 @@
-//! The simulated child programs. The first word of a command says what the program does.
+//! Simulates the programs of children. The first word of a command says what the program does.
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;

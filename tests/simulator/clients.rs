@@ -1,4 +1,4 @@
-//! The clients of a run: they apply the specs, send messages and act as the operator, all with the shipped client.
+//! Simulates the clients that apply specs, send messages and act as the operator, all with the shipped client.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

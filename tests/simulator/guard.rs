@@ -1,4 +1,4 @@
-//! The guard of a machine: the shipped rules and the shipped socket, with simulated reapers.
+//! Simulates the guard of a machine, with the shipped guard logic and socket, and simulated reapers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

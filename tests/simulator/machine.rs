@@ -1,4 +1,4 @@
-//! One simulated machine: its clocks, its node process, its guard, and the service manager that starts the node.
+//! Simulates one machine: its clocks, its node process, its guard, and the service manager that starts the node.
 
 mod handover;
 

@@ -1,4 +1,4 @@
-//! The simulated network: the links between the machines, and their traffic.
+//! Simulates the links between the machines, and their traffic.
 
 pub mod tcp;
 pub mod udp;

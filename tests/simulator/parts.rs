@@ -1,4 +1,4 @@
-//! The optional parts of a run: further trees, the timers for a slow network, and a disaster at its end.
+//! Defines the options of a simulation: further trees, the timers for a slow network, and a disaster at its end.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

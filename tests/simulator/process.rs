@@ -1,4 +1,4 @@
-//! A simulated process: a tokio runtime whose time moves only when the simulator says so.
+//! Simulates a process as a tokio runtime whose time moves only when the simulator says so.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A small random source whose numbers are the same in every build.
+//! Generates random numbers that are the same in every build.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! The checks of safety. They hold at every moment, whatever the faults are.
+//! Checks the safety properties, which must hold at every moment, whatever the faults are.
 
 use std::collections::BTreeMap;
 

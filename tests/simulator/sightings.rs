@@ -1,4 +1,4 @@
-//! Notes which rare situations a run has reached. A search that reaches none of one kind proves nothing about it.
+//! Records which rare situations a simulation has reached, so that a search can show what it has not tested.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The network, the disks and the time that all machines of a run share, and the node's interface to them.
+//! Holds the network, disks and time that all simulated machines share, and the node's interface to them.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;

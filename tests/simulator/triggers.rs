@@ -1,4 +1,4 @@
-//! The events at which a fault can begin. A fault at a random time would miss steps that are short or rare.
+//! Defines the events that can trigger a fault. A fault at a random time would miss steps that are short or rare.
 
 use std::sync::Mutex;
 

@@ -1,4 +1,4 @@
-//! A simulated worker's end of its socket.
+//! Simulates a worker's end of the socket to its node.
 
 use std::ffi::OsStr;
 use std::io::{Read, Write};

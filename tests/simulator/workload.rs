@@ -1,4 +1,4 @@
-//! The workload whose policies are drawn from the seed, and its checks.
+//! Runs and checks trees whose restart and mailbox policies are drawn from the seed.
 //!
 //! The basic trees have fixed and strict policies, so that written schedules stay short. The trees here have the
 //! policies that users have, and often no key but `edition`. Their checks take the defaults from the manual.

@@ -1,4 +1,4 @@
-//! One run: starts a cluster, applies the faults of a schedule, and waits until all is well again.
+//! Runs one simulation: starts a cluster, injects the faults of a schedule, and waits until the cluster recovers.
 
 mod aftermath;
 mod disasters;

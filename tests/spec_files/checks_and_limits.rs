@@ -1,4 +1,4 @@
-//! Tests of the spec keys for health checks, limits, users and secrets.
+//! Tests the spec keys for health checks, limits, users and secrets.
 
 use std::time::Duration;
 

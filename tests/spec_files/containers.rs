@@ -1,4 +1,4 @@
-//! Tests of the spec keys for containers, and of their warnings.
+//! Tests the spec keys for containers, and their warnings.
 
 use std::fs;
 

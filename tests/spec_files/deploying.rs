@@ -1,4 +1,4 @@
-//! Tests of variables, defaults of supervisors, packages, and writing a spec so that it can be applied again.
+//! Tests variables, defaults of supervisors, packages, and writing a spec so that it can be applied again.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -138,7 +138,7 @@ fn a_change_to_one_file_of_a_large_folder_leaves_most_pieces_as_they_are() {
 }
 
 #[test]
-fn a_small_folder_without_its_empty_folders_is_what_older_clusters_take() {
+fn a_small_folder_can_be_sent_in_the_format_of_older_clusters_by_leaving_out_empty_folders() {
     let (folder, text) = (tempfile::tempdir().unwrap(), format!("{CHILD}files = ['app']"));
     fs::create_dir_all(folder.path().join("app/tmp/pids")).unwrap();
     fs::write(folder.path().join("app/main.py"), "code").unwrap();

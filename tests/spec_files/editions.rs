@@ -93,7 +93,7 @@ fn edition_3_means_the_same_as_its_defaults() {
 }
 
 #[test]
-fn a_default_that_is_turned_off_leaves_nothing_that_an_older_cluster_would_refuse() {
+fn turning_off_the_defaults_of_edition_3_gives_a_spec_that_older_clusters_accept() {
     let old = format!("when_spent = 'hold'\n{CHILD}count = 2");
     assert_eq!(
         toml(&format!("edition = 3\nrecover = 'never'\n{old}\nupdate = false")).unwrap(),

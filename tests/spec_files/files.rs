@@ -1,4 +1,4 @@
-//! Tests of the spec key `files`.
+//! Tests the spec key `files`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -71,7 +71,7 @@ fn files_and_folders_get_their_names_modes_and_checksums() {
 }
 
 #[test]
-fn a_wrong_entry_is_refused_at_its_line_with_advice() {
+fn an_invalid_entry_in_files_is_refused_at_its_line_with_advice() {
     let many = Vec::from_iter((0..257).map(|index| format!("{{ from = 'run.sh', to = '{index}' }}"))).join(",");
     for (files, expected) in [
         ("'run.sh'", "an array of paths"),

@@ -1,4 +1,4 @@
-//! Tests of the settings that children inherit from their supervisor.
+//! Tests the settings that children inherit from their supervisor.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Tests of the spec keys `cron` and `job`.
+//! Tests the spec keys `cron` and `job`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tests of each documented limit of a spec: the last value that is allowed, and the first that is not.
+//! Tests each documented limit of a spec: the last value that is allowed, and the first that is not.
 
 use pando_protocol::spec_file::{self, MAX_FILE};
 

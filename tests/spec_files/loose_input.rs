@@ -1,4 +1,4 @@
-//! Tests of loosely written specs. Each is read as intended, or the error names the cause.
+//! Tests loosely written specs. Each is read as intended, or the error names the cause.
 
 use pando_protocol::spec::Signal;
 use pando_protocol::spec_file::{self, MAX_FILE};
@@ -6,7 +6,7 @@ use pando_protocol::spec_file::{self, MAX_FILE};
 use super::{CHILD, only_mistake, toml};
 
 #[test]
-fn a_script_is_the_same_with_crlf_but_an_escaped_cr_stays() {
+fn crlf_line_ends_do_not_change_a_multiline_string_but_an_escaped_cr_is_kept() {
     let text = format!(
         "{CHILD}env.A = \"\"\"\na\nb\\r\\n\"\"\"\nenv.B = {0}\nc\n{0}\n",
         "'".repeat(3)
@@ -162,7 +162,7 @@ fn values_that_are_probably_not_meant_literally_get_a_warning() {
 }
 
 #[test]
-fn a_step_that_is_longer_than_its_field_gets_a_warning_and_a_bad_field_is_named() {
+fn a_cron_step_beyond_the_range_of_its_field_gets_a_warning_and_an_invalid_field_is_named() {
     let spec = |cron: &str| format!("{CHILD}mailbox.schedule.cron = '{cron}'");
     let warns = |cron| {
         toml(&spec(cron))
@@ -284,7 +284,7 @@ fn a_stream_is_read_like_a_file() {
 }
 
 #[test]
-fn the_extension_is_checked_last_and_in_any_case() {
+fn a_file_extension_may_be_upper_case_and_an_unreadable_path_is_reported_before_its_extension() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("SHOP.TOML"), CHILD).unwrap();
     let read = |name| spec_file::read(&folder.path().join(name)).map_err(|error| error.to_string());

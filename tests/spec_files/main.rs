@@ -1,4 +1,4 @@
-//! Tests of the parser of spec files: the specs that it reads, and the errors that it reports.
+//! Tests the parser of spec files: the specs that it reads, and the errors that it reports.
 
 mod checks_and_limits;
 mod containers;

@@ -1,5 +1,5 @@
-//! Tests of single mistakes in a spec file, and of their reported positions. Each text follows the head of a tree, and lines
-//! are counted from that head.
+//! Tests single mistakes in a spec file, and their reported positions.
+//! Each text follows the head of a tree, and lines are counted from that head.
 
 use super::{CHILD, only_mistake, places, toml};
 
@@ -169,7 +169,7 @@ fn an_unknown_word_is_refused_with_the_nearest_known_one() {
 }
 
 #[test]
-fn a_key_of_another_kind_of_member_is_refused_with_its_owner() {
+fn a_key_on_the_wrong_kind_of_member_is_refused_and_the_error_names_the_right_kind() {
     case(ROOT, "id = \"x\"", (2, 1), "id", "not a key of the root", Some("name"));
     case(
         ROOT,
@@ -601,7 +601,7 @@ fn colocated_children_cannot_be_spread() {
 }
 
 #[test]
-fn a_default_that_does_not_fit_is_blamed_on_what_was_written() {
+fn a_conflict_with_a_default_value_is_reported_at_the_key_that_the_spec_sets() {
     let slow = "{ base = \"10s\", cap = \"60s\" }";
     case(
         (CHILD, ""),
@@ -637,7 +637,7 @@ fn times_in_a_refusal_are_written_as_in_the_file() {
 }
 
 #[test]
-fn a_bad_variable_does_not_hide_the_mistake_at_another() {
+fn two_invalid_env_variables_are_both_reported() {
     let error = toml(&format!("{CHILD}env = {{ PORT = [80], PANDO_NODE = \"x\" }}")).unwrap_err();
     let found = places(&error);
     assert_eq!(found.len(), 2, "{error}");
@@ -668,7 +668,7 @@ fn a_relative_cwd_must_stay_inside_the_folder_of_the_child() {
 }
 
 #[test]
-fn each_mistake_in_a_mailbox_has_its_place() {
+fn each_invalid_mailbox_setting_is_reported_at_its_line_and_column() {
     let mailbox = |fields: &str, place: (usize, usize), word: &str, what: &str, nearest: Option<&str>| {
         case(
             (CHILD, ""),
@@ -795,7 +795,7 @@ fn a_worker_cannot_have_on_disconnect_keep() {
 }
 
 #[test]
-fn a_pool_has_workers_and_does_not_end() {
+fn a_pool_needs_a_valid_count_and_cannot_be_significant() {
     case((CHILD, ""), "count = 0", (5, 9), "0", "at least 1 worker", None);
     case(
         (CHILD, ""),
@@ -865,7 +865,7 @@ fn a_kept_child_cannot_be_in_a_group_or_colocated() {
 }
 
 #[test]
-fn workers_tasks_groups_and_colocated_children_neither_continue_nor_stop_later() {
+fn on_disconnect_continue_and_stop_after_are_refused_for_workers_tasks_groups_and_colocation() {
     for (value, word) in [
         ("\"continue\"", "continue"),
         ("{ stop_after = \"30s\" }", "{ stop_after = \"30s\" }"),

@@ -1,4 +1,4 @@
-//! Tests of the mailboxes that `on_dead_letter` may name.
+//! Tests the mailboxes that `on_dead_letter` may name.
 
 use super::toml;
 

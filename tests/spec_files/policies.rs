@@ -1,4 +1,4 @@
-//! Tests of the spec keys `update`, `after` and `when_spent`.
+//! Tests the spec keys `update`, `after` and `when_spent`.
 
 use std::time::Duration;
 

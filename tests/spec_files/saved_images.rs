@@ -1,4 +1,4 @@
-//! Tests of the canonical archive in which a saved image is sent.
+//! Tests the canonical archive in which a saved image is sent.
 
 use std::fs;
 use std::path::Path;
@@ -50,7 +50,7 @@ fn save(folder: &Path, arguments: &str) -> SpecSources {
 }
 
 #[test]
-fn the_pieces_depend_only_on_the_layers_and_the_configuration() {
+fn the_uploaded_pieces_of_an_image_depend_only_on_its_layers_and_its_configuration() {
     let folder = tempfile::tempdir().unwrap();
     write_image(folder.path(), "first", &["amd64"]);
     let first = save(folder.path(), "index.json blobs").bundle.spec;
@@ -87,7 +87,7 @@ fn the_archive_keeps_the_platforms_that_only_the_index_lists() {
 }
 
 #[test]
-fn a_child_keeps_the_pieces_that_an_older_client_has_sent_for_the_same_file() {
+fn an_unchanged_image_file_keeps_the_pieces_that_an_older_client_has_uploaded() {
     let folder = tempfile::tempdir().unwrap();
     write_image(folder.path(), "first", &["amd64"]);
     let mut same = save(folder.path(), "index.json blobs");

@@ -1,4 +1,4 @@
-//! Tests of the spec key `mailbox.schedule`, and of the times of cron expressions.
+//! Tests the spec key `mailbox.schedule`, and the times of cron expressions.
 
 use pando_protocol::cron::CronTimes;
 use pando_protocol::timestamp;

@@ -1,4 +1,4 @@
-//! Tests of syntax errors in TOML and JSON. Each names what was expected, what was found, and where.
+//! Tests syntax errors in TOML and JSON. Each names what was expected, what was found, and where.
 
 use pando_protocol::spec_file::{self, Format};
 
@@ -138,7 +138,7 @@ fn a_byte_order_mark_is_skipped_and_takes_no_column() {
 }
 
 #[test]
-fn a_json_mistake_is_placed_in_characters_at_its_word() {
+fn a_json_error_names_the_line_and_the_character_column_of_the_wrong_word() {
     let text =
         "{\"name\": \"shop\", \"children\": [\n  {\"id\": \"web\", \"command\": [\"ä\"], \"restrat\": \"permanent\"}]}";
     let error = spec_file::parse("-", Format::Json, text).unwrap_err();

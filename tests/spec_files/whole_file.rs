@@ -1,4 +1,4 @@
-//! Tests of a spec file as a whole: many mistakes at once, size limits, and damage.
+//! Tests a spec file as a whole: many mistakes at once, size limits, and damage.
 
 use std::fs;
 use std::path::Path;

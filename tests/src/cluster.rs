@@ -1,4 +1,4 @@
-//! A cluster of real node processes on loopback, in a folder of its own.
+//! Starts a cluster of real node processes on loopback, in a folder of its own.
 //!
 //! ```text
 //!   Cluster ── pando-node n1 … nN (voters first, then agents), one guard each

@@ -1,4 +1,5 @@
-//! Disks that a test can fill or freeze. They are mounted in a namespace that the test made (see [`crate::namespace`]).
+//! Provides disks that a test can fill or freeze.
+//! They are mounted in a namespace that the test made (see [`crate::namespace`]).
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};

@@ -1,4 +1,4 @@
-//! Fixtures for the integration tests of Pando.
+//! Provides the fixtures for the integration tests of Pando.
 //!
 //! [`cluster`] runs real `pando-node` processes on loopback. [`wait`] waits for a condition with a limit, and says what it last saw.
 //! Nothing here sleeps for a state. The fixtures for the rules alone are in `pando-rules-harness`.

@@ -1,4 +1,5 @@
-//! The size limits that a user can reach with one command. A test checks each boundary, and the benchmark times the refusals.
+//! Lists the size limits that a user can reach with one command.
+//! A test checks each boundary, and the benchmark times the refusals.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! A private network in which each node has a namespace, as a machine would. `tc` limits its link, and `nft` drops its packets.
+//! Builds a private network in which each node has a namespace, as a machine would.
+//! `tc` limits its link, and `nft` drops its packets.
 //!
 //! ```text
 //!   the test ── bridge 10.78.0.254 ─┬─ n1 10.78.0.1

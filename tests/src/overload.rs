@@ -1,4 +1,5 @@
-//! Every kind of load at once, made with the command line. A test runs a small amount of it, and the benchmark the full amount.
+//! Generates every kind of load at once, with the command line.
+//! A test runs a small amount of it, and the benchmark the full amount.
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};

@@ -1,4 +1,4 @@
-//! Slow disks: a preloaded library delays each fsync of a node.
+//! Simulates slow disks with a preloaded library that delays each fsync of a node.
 //!
 //! Start the nodes with `Options { prefix: |_| slow_disk::preload(Duration::ZERO), .. }`, and call [`set`] while they run. The
 //! library is compiled with `cc`, so begin the test with `if !needs::programs(&["cc"]) { return; }`.

@@ -1,4 +1,4 @@
-//! Tests of tokens, and of events that name who made a request.
+//! Tests tokens, and events that name who made a request.
 
 use std::time::Duration;
 
@@ -93,7 +93,7 @@ fn each_of_many_events_names_its_author() {
 }
 
 #[test]
-fn a_node_can_be_revoked_only_after_it_has_left_the_nodes_and_the_voters() {
+fn a_node_certificate_can_be_revoked_only_after_the_node_is_removed_and_is_no_voter() {
     let mut world = World::new(&["n1"]);
     let node: NodeName = "n1".parse().unwrap();
     let is_refused = |world: &mut World| {
@@ -115,7 +115,7 @@ fn a_node_can_be_revoked_only_after_it_has_left_the_nodes_and_the_voters() {
 }
 
 #[test]
-fn version_8_refuses_a_fast_clock_and_corrects_a_revocation_that_was_made_with_one() {
+fn rules_version_8_refuses_a_revocation_dated_in_the_future_and_corrects_an_earlier_one() {
     let mut cluster = Cluster::default();
     let steps = story_of_revocations().into_iter().map(|(stamp, command)| {
         let is_accepted = apply(&mut cluster, stamp, command).outcome.is_ok();

@@ -74,7 +74,7 @@ pub fn story() -> Vec<(pando_supervision::Stamp, Command)> {
 }
 
 #[test]
-fn a_lost_node_and_one_with_a_slow_disk_and_one_that_gave_a_run_back_are_passed_over() {
+fn placement_avoids_a_node_that_was_lost_has_a_slow_disk_or_has_returned_an_assigned_run() {
     story();
 }
 
@@ -110,7 +110,7 @@ fn a_node_is_avoided_from_its_return_and_for_longer_if_it_is_lost_again() {
 }
 
 #[test]
-fn a_healthy_node_beats_a_preferred_label_and_an_avoided_node_is_better_than_none() {
+fn placement_prefers_a_healthy_node_to_a_preferred_label_and_uses_an_avoided_node_as_a_last_resort() {
     let mut world = World::default();
     world.join("n1", 10, &["disk=ssd"]);
     world.join("n2", 1, &[]);
@@ -174,7 +174,7 @@ fn a_run_that_is_given_back_costs_nothing_and_still_runs_if_it_is_temporary_or_a
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn each_repeated_loss_halves_the_pace_of_the_restarts() {
+fn each_repeated_loss_of_a_node_halves_the_number_of_children_that_restart_on_it_at_once() {
     let mut world = World::new(&["n1"]);
     world.apply(&written("name = 't'", &[("a", "count = 60")]));
     for at_once in [50, 25, 12, 6, 6] {
@@ -254,7 +254,7 @@ fn colocated_siblings_keep_running_if_no_healthy_node_can_take_them() {
 }
 
 #[test]
-fn only_the_child_that_has_filled_a_disk_stays_there_until_the_node_is_lost() {
+fn a_child_that_has_filled_a_disk_stays_on_that_node_until_it_is_lost_while_its_sibling_moves() {
     let mut world = World::new(&["n1"]);
     world.apply(&tree("t", |_| {}, vec![permanent("a"), permanent("b")]));
     world.join("n2", 100, &[]);

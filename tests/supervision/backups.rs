@@ -1,4 +1,4 @@
-//! Tests of restoring a backup into another cluster.
+//! Tests restoring a backup into another cluster.
 
 use std::time::Duration;
 
@@ -106,7 +106,7 @@ pub fn restored(state: &Cluster) -> World {
 }
 
 #[test]
-fn a_child_that_pauses_in_a_backup_recovers_after_the_restore() {
+fn a_child_that_was_backed_up_while_it_waited_for_its_next_try_recovers_after_the_restore() {
     use pando_rules_harness::rules::specs::{ms, written};
 
     let mut old = empty();
@@ -118,7 +118,7 @@ fn a_child_that_pauses_in_a_backup_recovers_after_the_restore() {
 }
 
 #[test]
-fn a_cluster_keeps_its_first_id_and_a_backup_brings_none() {
+fn a_cluster_id_never_changes_and_a_backup_does_not_carry_one() {
     let (mut old, mut new) = (empty(), empty());
     for id in [1, 2] {
         force(&mut old, Command::Identify(ClusterId(id))).unwrap();
@@ -134,7 +134,7 @@ fn a_cluster_keeps_its_first_id_and_a_backup_brings_none() {
 }
 
 #[test]
-fn a_backup_brings_creators_of_tokens_and_revoked_nodes_but_locks_out_no_present_node() {
+fn a_restore_keeps_token_creators_and_node_revocations_but_revokes_no_current_node() {
     let mut old = World::new(&["n1"]);
     let create = TokenChange::Create {
         name: "ci".parse().unwrap(),
@@ -164,7 +164,7 @@ fn a_backup_brings_creators_of_tokens_and_revoked_nodes_but_locks_out_no_present
 }
 
 #[test]
-fn the_backup_of_a_voter_that_was_a_year_behind_skips_the_incarnations_of_that_year() {
+fn restoring_a_backup_that_is_a_year_old_skips_a_year_of_incarnation_numbers() {
     let (mut state, year) = (used().sim.cluster, 365 * 86_400);
     let current = restored(&state).sim.cluster.head.next_incarnation;
     backup::skip_unseen_numbers(&mut state, year);
@@ -231,12 +231,12 @@ pub fn story_of_a_pool_on_every_node() -> Vec<(Stamp, Command)> {
 }
 
 #[test]
-fn a_pool_on_every_node_starts_with_the_restore() {
+fn a_restore_starts_the_workers_of_a_pool_with_count_every_node() {
     assert!(runs_on_both_nodes(&restored_pool(RULES)));
 }
 
 #[test]
-fn a_pool_that_a_restore_under_version_7_left_empty_starts_when_the_rules_are_raised() {
+fn an_every_node_pool_left_empty_by_a_restore_under_rules_7_starts_after_the_rules_upgrade() {
     let mut world = restored_pool(7);
     assert!(
         world.run("/t/exporter/n1").is_none(),
@@ -247,7 +247,7 @@ fn a_pool_that_a_restore_under_version_7_left_empty_starts_when_the_rules_are_ra
 }
 
 #[test]
-fn the_check_for_forgotten_work_finds_the_pool_that_a_restore_left_empty() {
+fn the_check_for_forgotten_follow_up_work_detects_an_every_node_pool_left_empty_by_a_restore() {
     let mut cluster = restored_pool(7).sim.cluster;
     cluster.head.rules = RULES; // This is the state that the newest rules would reach without their fix.
     let why = follow_ups::no_follow_up_is_forgotten(&cluster).unwrap_err();
@@ -255,7 +255,7 @@ fn the_check_for_forgotten_work_finds_the_pool_that_a_restore_left_empty() {
 }
 
 #[test]
-fn a_pool_on_every_node_that_is_restored_alone_starts_with_its_tree() {
+fn an_every_node_pool_in_a_single_restored_tree_starts_when_the_tree_is_started() {
     let mut world = busy();
     tree_steps(&with_pool_on_every_node(7), "t")
         .iter()
@@ -266,7 +266,7 @@ fn a_pool_on_every_node_that_is_restored_alone_starts_with_its_tree() {
 }
 
 #[test]
-fn messages_in_flight_wait_again_without_blame_and_their_numbers_are_not_reused() {
+fn a_restore_requeues_running_messages_without_a_charge_and_reuses_no_message_number() {
     let mut old = Story::new(&["n1", "n2"], 2, |_| {});
     let send = |count| Change::Send {
         to: at(),
@@ -324,7 +324,7 @@ fn the_states_of_generated_sequences_can_be_restored() {
 }
 
 #[test]
-fn newer_damaged_and_mixed_up_steps_are_refused_and_change_nothing() {
+fn a_restore_refuses_newer_damaged_and_out_of_order_parts_of_a_backup_and_changes_nothing() {
     let (mut world, steps) = (empty(), steps(&used().sim.cluster));
     take(&mut world, 7, &steps[0]).unwrap();
     for (backup, step, why) in [

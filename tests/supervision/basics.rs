@@ -1,4 +1,4 @@
-//! Tests of the basics of supervision: backoff, restart budgets, node losses and escalation.
+//! Tests the basics of supervision: backoff, restart budgets, node losses and escalation.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use pando_rules_harness::rules::world::World;
 use pando_supervision::{EventKind, report};
 
 #[test]
-fn restarts_are_paced_and_equal_errors_fold_into_one_line() {
+fn restarts_follow_the_backoff_and_equal_crashes_share_one_history_entry() {
     let mut world = World::new(&["n1", "n2", "n3"]);
     world.apply(&tree(
         "t",

@@ -1,4 +1,4 @@
-//! Tests of the rules with many children or messages: priorities, parallel stops, and work that is split into steps.
+//! Tests the rules with many children or messages: priorities, parallel stops, and work that is split into steps.
 
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ fn waiting_jobs_do_not_take_the_slots_of_lost_children_that_the_rate_limit_delay
 }
 
 #[test]
-fn a_waiting_child_shows_the_current_reason_although_it_was_not_tried_again() {
+fn a_waiting_child_shows_the_current_reason_without_a_new_placement_attempt() {
     let mut world = World::default();
     world.apply(&tree("t", |_| {}, vec![process("a", |_, spec| spec.slots = 3)]));
     world.join("n1", 2, &[]);
@@ -170,7 +170,7 @@ fn many_delays_that_are_due_at_once_end_in_steps() {
 }
 
 #[test]
-fn a_long_queue_waits_for_other_returning_nodes_without_a_timer_for_each_child() {
+fn many_lost_children_wait_for_more_nodes_to_return_without_one_timer_for_each_child() {
     let mut load = Load::new(&[0, 0]);
     load.apply(workers(1_200));
     for node in ["n1", "n2"] {

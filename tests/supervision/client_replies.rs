@@ -1,4 +1,4 @@
-//! Tests of the order and the size limit of the replies that the cluster remembers for its clients.
+//! Tests the order and the size limit of the replies that the cluster remembers for its clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use pando_supervision::state::clients::{ALL_REPLY_BYTES_KEPT, REPLY_BYTES_KEPT, 
 use pando_supervision::{Cluster, parts};
 
 #[test]
-fn replies_are_found_by_number_and_go_in_order_however_they_came() {
+fn remembered_replies_are_found_and_dropped_by_request_number_whatever_their_arrival_order() {
     let reply = |event| Arc::new(Ok(Done::Observed(event)));
     let mut replies: ClientReplies = [3, 1, 7, 5, 7]
         .map(|number| (number, reply(number)))

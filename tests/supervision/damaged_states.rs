@@ -1,4 +1,4 @@
-//! Tests of states that are damaged on purpose: the invariants must notice, and a rule that panics must not stop the cluster.
+//! Tests that the invariants detect damaged states, and that a rule that panics does not stop the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;

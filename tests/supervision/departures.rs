@@ -1,4 +1,4 @@
-//! Tests of shutting down, draining and removing nodes, and of quarantining members.
+//! Tests shutting down, draining and removing nodes, and quarantining members.
 
 use std::time::Duration;
 
@@ -146,7 +146,7 @@ fn a_drain_without_room_elsewhere_waits_and_gives_the_reason() {
 }
 
 #[test]
-fn a_drain_that_is_given_up_leaves_one_copy_of_everything() {
+fn a_cancelled_drain_leaves_one_copy_of_each_child() {
     let mut world = World::new(&["n1", "n2"]);
     world.apply(&tree(
         "t",
@@ -389,7 +389,7 @@ fn a_group_that_becomes_one_for_one_during_its_delay_restarts_on_its_drained_nod
 }
 
 #[test]
-fn a_child_can_return_to_its_drained_node_after_a_spec_has_prevented_that_for_a_while() {
+fn a_child_can_return_to_its_drained_node_after_colocate_was_turned_on_and_off_again() {
     let mut world = World::default();
     world.join("n1", 1, &[]);
     world.join("n2", 1, &[]);
@@ -563,7 +563,7 @@ fn a_group_on_two_drained_nodes_stays_up_and_reports_that_the_room_is_not_enough
 }
 
 #[test]
-fn a_member_that_had_ended_has_a_place_too_before_its_group_moves() {
+fn a_group_leaves_a_drained_node_only_if_there_is_also_room_for_its_finished_member() {
     let mut world = World::default();
     world.join("n1", 2, &[]);
     let children = vec![permanent("a"), with_restart("b", Restart::Transient)];
@@ -584,7 +584,7 @@ fn a_member_that_had_ended_has_a_place_too_before_its_group_moves() {
 }
 
 #[test]
-fn a_drain_of_a_group_that_is_given_up_half_way_leaves_one_copy_of_everything() {
+fn cancelling_the_drain_of_a_group_halfway_leaves_one_copy_of_each_member() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
         let mut world = World::new(&["n1", "n2", "n3", "n4"]);
         let children = vec![permanent("a"), permanent("b"), permanent("c")];
@@ -626,7 +626,7 @@ fn a_group_starts_although_its_target_node_is_drained_during_the_move() {
 }
 
 #[test]
-fn the_drain_of_a_members_node_triggers_its_strategy_uncharged() {
+fn draining_the_node_of_a_group_member_restarts_the_group_by_its_strategy_without_a_charge() {
     let mut world = World::new(&["n1", "n2", "n3"]);
     world.apply(&tree(
         "g",

@@ -1,4 +1,4 @@
-//! Tests of dependencies between members, which the key `after` declares.
+//! Tests dependencies between members, which the key `after` declares.
 
 use pando_protocol::cause::ExitHow;
 use pando_protocol::message::Change;
@@ -44,7 +44,7 @@ fn children_wait_for_a_dependency_without_a_charge_and_return_to_their_nodes_one
 }
 
 #[test]
-fn if_a_dependency_only_looks_ready_one_child_at_a_time_starts_and_is_charged() {
+fn if_children_crash_although_their_dependency_is_ready_only_one_at_a_time_starts_and_is_charged() {
     let (mut world, workers) = twenty_clients();
     workers.iter().for_each(|worker| world.crash(worker, 1));
     for tries in 1..=3 {
@@ -100,7 +100,7 @@ fn a_child_needs_its_own_dependencies_and_those_of_its_supervisors() {
 }
 
 #[test]
-fn a_waiting_child_has_never_run_so_it_survives_the_loss_of_its_node() {
+fn a_temporary_or_kept_child_that_waits_for_a_dependency_still_starts_after_a_node_loss() {
     for keys in ["restart = 'temporary'", "on_disconnect = 'keep'"] {
         let mut world = World::new(&["n1"]);
         world.apply(&written(

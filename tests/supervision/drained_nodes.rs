@@ -1,4 +1,4 @@
-//! Tests of the children that a drain reports, and of those that return to a drained node or start there with their group.
+//! Tests the children that a drain reports, and those that return to a drained node or start there with their group.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ fn refuse(world: &mut World, path: &str) {
 }
 
 #[test]
-fn a_drain_names_a_group_that_waits_out_its_delay_there() {
+fn a_drain_lists_a_group_that_is_in_its_backoff_on_the_drained_node() {
     for strategy in [Strategy::OneForAll, Strategy::RestForOne] {
         let mut world = only_n1(3);
         let inner = nested("in", |_, _| {}, vec![permanent("x")]);
@@ -71,7 +71,7 @@ fn a_drain_names_a_group_that_waits_out_its_delay_there() {
 }
 
 #[test]
-fn a_drain_names_what_a_supervisor_will_start_afresh_there() {
+fn a_drain_lists_the_children_that_an_escalated_supervisor_will_restart_on_the_drained_node() {
     let mut world = only_n1(2);
     let pool = nested(
         "pool",
@@ -94,7 +94,7 @@ fn a_drain_names_what_a_supervisor_will_start_afresh_there() {
 }
 
 #[test]
-fn a_drain_names_what_is_on_its_way_to_the_node() {
+fn a_drain_lists_a_child_that_is_moving_to_the_drained_node() {
     let mut world = only_n1(1);
     world.apply(&tree("t", |_| {}, vec![permanent("a")]));
     world.join("n2", 1, &[]);
@@ -109,7 +109,7 @@ fn a_drain_names_what_is_on_its_way_to_the_node() {
 }
 
 #[test]
-fn a_drain_names_what_spent_its_own_budget_there_and_is_not_ready_elsewhere() {
+fn a_drain_lists_a_child_that_spent_its_budget_on_the_node_and_is_not_yet_ready_elsewhere() {
     let mut world = only_n1(2);
     let children = vec![
         process("a", |_, spec| spec.intensity = Some(budget(0, 10))),
@@ -128,7 +128,7 @@ fn a_drain_names_what_spent_its_own_budget_there_and_is_not_ready_elsewhere() {
 }
 
 #[test]
-fn a_drain_does_not_wait_for_what_left_before_and_could_not_run_there() {
+fn a_drain_does_not_wait_for_a_child_that_left_earlier_and_may_no_longer_run_on_the_node() {
     let mut world = only_n1(1);
     world.apply(&tree("t", |_| {}, vec![permanent("a")]));
     // A node could take it, were it not full.
@@ -218,7 +218,7 @@ fn a_new_nested_member_starts_on_a_drained_node_if_a_crashed_member_must_wait_fo
 }
 
 #[test]
-fn a_new_member_for_which_no_restart_waits_gets_no_drained_node() {
+fn a_new_group_member_does_not_start_on_a_drained_node_unless_a_restart_waits_for_it() {
     let mut world = only_n1(4);
     let group = |children| {
         tree(
@@ -306,7 +306,7 @@ fn a_group_does_not_leave_without_room_for_a_temporary_member_that_has_not_start
 }
 
 #[test]
-fn a_move_keeps_room_for_a_temporary_child_whose_supervisor_starts_it_again() {
+fn a_drain_reserves_a_slot_for_a_temporary_child_that_its_moving_supervisor_starts_again() {
     let mut world = only_n1(2);
     let inner = nested("in", |_, _| {}, vec![with_restart("once", Restart::Temporary)]);
     let mut spec = tree(
@@ -393,7 +393,7 @@ fn colocated_children_move_without_room_for_a_temporary_child_that_ends() {
 }
 
 #[test]
-fn a_child_can_return_to_its_drained_node_after_a_spec_has_colocated_it_elsewhere_for_a_while() {
+fn a_child_can_return_to_its_drained_node_after_two_specs_with_colocate_and_one_without() {
     let mut world = only_n1(1);
     world.join("n2", 1, &[]);
     let spec = |colocate, version: &str| {

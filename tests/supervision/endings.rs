@@ -1,4 +1,4 @@
-//! Tests of each way in which a run can end, and of who is charged for it. They include restart types and `on_exit`.
+//! Tests each way in which a run can end and who is charged for it, including restart types and `on_exit`.
 
 use std::time::Duration;
 
@@ -87,7 +87,7 @@ fn an_exit_code_that_is_listed_as_normal_is_normal_and_zero_is_not_when_it_is_no
 }
 
 #[test]
-fn a_child_that_is_not_ready_in_time_pays_and_its_backoff_grows() {
+fn a_child_that_is_not_ready_in_time_is_charged_a_restart_and_its_backoff_grows() {
     let mut world = with(Restart::Transient);
     world.exit("/t/a", ExitHow::Unready(Duration::from_secs(10)), None);
     assert_eq!(after(&world), (CauseClass::Unhealthy, true, State::BackingOff));
@@ -121,7 +121,7 @@ fn a_start_that_fails_on_the_only_node_is_charged() {
 }
 
 #[test]
-fn the_node_that_refused_a_child_is_asked_last_and_its_penalty_halves_every_minute() {
+fn placement_tries_a_node_last_after_a_failed_start_and_the_penalty_halves_every_minute() {
     let mut world = World::new(&["n1", "n2", "n3"]);
     world.apply(&tree("t", |_| {}, vec![permanent("a")]));
     assert_eq!(world.node_of("/t/a").as_deref(), Some("n1"));
@@ -142,7 +142,7 @@ fn the_node_that_refused_a_child_is_asked_last_and_its_penalty_halves_every_minu
 }
 
 #[test]
-fn a_start_that_failed_is_forgotten_once_it_counts_no_more() {
+fn a_failed_start_is_forgotten_after_a_minute_a_new_program_or_a_successful_start_on_that_node() {
     let with_program = |program: &str| {
         let child = process("a", |_, spec| spec.command.program = program.into());
         tree("t", |_| {}, vec![child])
@@ -205,7 +205,7 @@ fn a_lost_reaper_is_charged_only_the_fourth_time_in_a_row() {
 }
 
 #[test]
-fn unpaid_endings_of_different_kinds_count_together() {
+fn uncharged_endings_of_different_kinds_count_towards_one_limit() {
     let mut world = World::new(&["n1", "n2", "n3"]);
     world.apply(&tree("t", |_| {}, vec![permanent("a")]));
     for _ in 0..3 {
@@ -221,7 +221,7 @@ fn unpaid_endings_of_different_kinds_count_together() {
 }
 
 #[test]
-fn a_stop_that_we_asked_for_is_never_a_crash_whatever_the_exit_code() {
+fn a_requested_stop_is_never_a_crash_whatever_the_exit_code() {
     let mut world = with(Restart::Permanent);
     world.change(Change::Stop("/t/a".parse().unwrap())).unwrap();
     world.crash("/t/a", 99);
@@ -347,7 +347,7 @@ fn on_exit_escalate_escalates_at_once() {
 }
 
 #[test]
-fn other_endings_of_a_child_with_rules_are_treated_as_usual_and_signals_can_have_rules_too() {
+fn on_exit_can_match_a_signal_and_does_not_affect_endings_that_it_does_not_match() {
     let mut world = with_rule(Restart::Permanent, ExitAction::Escalate);
     world.crash("/t/a", 8);
     assert_eq!(after(&world), (CauseClass::Crash, true, State::BackingOff));
@@ -411,7 +411,7 @@ fn the_stored_output_and_error_text_of_an_ending_are_bounded() {
 }
 
 #[test]
-fn standard_error_that_is_not_sent_again_is_that_of_the_last_process_on_that_node() {
+fn an_exit_report_without_stderr_reuses_the_stderr_of_the_previous_run_on_that_node() {
     let mut world = with(Restart::Permanent);
     world.crash("/t/a", 1);
     world.advance_to_run("/t/a");
@@ -426,7 +426,7 @@ fn standard_error_that_is_not_sent_again_is_that_of_the_last_process_on_that_nod
 }
 
 #[test]
-fn endings_of_different_kinds_do_not_fold() {
+fn endings_with_different_causes_get_separate_history_entries() {
     let mut world = with(Restart::Permanent);
     world.exit("/t/a", ExitHow::StartFailed("no such program".into()), None);
     world.exit("/t/a", ExitHow::StartFailed("permission denied".into()), None);

@@ -1,4 +1,4 @@
-//! Tests of the placement of children with the same fixed port.
+//! Tests the placement of children with the same fixed port.
 
 use pando_protocol::deploy::{Move, MoveGoal, PlannedChange};
 use pando_protocol::message::Change;
@@ -100,7 +100,7 @@ fn a_worker_that_waits_for_its_port_does_not_hold_up_its_pool() {
 }
 
 #[test]
-fn a_rebalance_ends_a_clash_and_makes_none() {
+fn a_rebalance_resolves_a_port_conflict_and_creates_no_new_one() {
     let mut world = World::under(RULES, &["n1"]);
     world.apply(&written("name = 't'", &[("a", PORT), ("b", PORT)]));
     for node in ["n2", "n3"] {
@@ -125,7 +125,7 @@ fn a_rebalance_ends_a_clash_and_makes_none() {
 }
 
 #[test]
-fn only_children_that_are_all_pinned_or_colocated_share_a_port_on_purpose() {
+fn a_shared_port_counts_as_intended_only_if_all_its_children_are_pinned_or_colocated() {
     let pinned = "port = 80\nplace.node = 'n1'";
     for (root, first, second, expected) in [
         ("", pinned, pinned, vec![true]),
@@ -140,7 +140,7 @@ fn only_children_that_are_all_pinned_or_colocated_share_a_port_on_purpose() {
 }
 
 #[test]
-fn the_other_child_is_still_named_after_the_budget_is_spent() {
+fn explain_still_names_a_port_conflict_after_the_child_has_spent_its_budget() {
     for when_spent in ["hold", "escalate"] {
         let mut world = World::under(RULES, &["n1"]);
         world.apply(&written(

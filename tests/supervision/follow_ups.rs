@@ -1,4 +1,4 @@
-//! Tests of follow-up work that version 7 of the rules forgets, and that the newest rules do.
+//! Tests follow-up work, such as placement, that rules version 7 omits and the newest rules do.
 
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Change;
@@ -21,7 +21,7 @@ fn with_rules(version: u32) -> World {
 }
 
 #[test]
-fn a_rule_that_only_changes_a_node_gets_the_waiting_children_placed() {
+fn a_change_to_a_node_triggers_the_placement_of_waiting_children() {
     for version in [7, RULES] {
         let mut world = with_rules(version);
         world.change(Change::Drain(n1())).unwrap();
@@ -37,7 +37,7 @@ fn a_rule_that_only_changes_a_node_gets_the_waiting_children_placed() {
 }
 
 #[test]
-fn the_children_that_wait_for_a_job_follow_the_first_of_them_after_a_second() {
+fn after_a_job_succeeds_one_dependent_child_starts_first_and_the_others_follow_a_second_later() {
     for (version, ready) in [(7, 1), (RULES, 3)] {
         let mut world = with_rules(version);
         world.apply(&written(

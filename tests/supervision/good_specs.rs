@@ -1,4 +1,4 @@
-//! Tests of when a spec counts as good, and of which spec a revert restores.
+//! Tests when a spec counts as good, which means that it has worked, and which spec a revert restores.
 
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::Change;
@@ -63,7 +63,7 @@ fn a_revert_finds_the_good_spec_behind_a_dozen_broken_ones() {
 }
 
 #[test]
-fn a_spent_budget_makes_a_good_spec_bad_only_in_the_first_minute() {
+fn a_spec_stops_being_a_revert_target_only_if_a_budget_is_spent_in_its_first_minute() {
     for keys in ["", "when_spent = 'hold'"] {
         for (later, marks) in [(59_499, 0), (59_500, 1)] {
             let mut world = World::under(RULES, &["n1"]);
@@ -77,7 +77,7 @@ fn a_spent_budget_makes_a_good_spec_bad_only_in_the_first_minute() {
 }
 
 #[test]
-fn a_spec_is_good_again_after_a_whole_minute_or_another_deploy() {
+fn a_spec_that_failed_becomes_a_revert_target_again_after_a_healthy_minute_or_another_apply() {
     let mut world = World::under(RULES, &["n1"]);
     deploy(&mut world, 1, "recover = {}\nwhen_spent = 'hold'");
     world.crash("/t/a", 1);
@@ -92,7 +92,7 @@ fn a_spec_is_good_again_after_a_whole_minute_or_another_deploy() {
 }
 
 #[test]
-fn a_node_loss_leaves_a_spec_good_and_a_spec_that_is_replaced_early_never_is() {
+fn a_spec_stays_a_revert_target_after_a_node_loss_and_never_becomes_one_if_it_is_replaced_early() {
     let mut world = World::under(RULES, &["n1", "n2"]);
     deploy(&mut world, 1, "");
     world.lose("n1");
@@ -162,7 +162,7 @@ fn good_specs_from_older_rules_stay_good() {
 }
 
 #[test]
-fn the_first_spec_must_stay_whole_as_long_as_its_wait_watches_it() {
+fn the_first_spec_becomes_a_revert_target_only_after_its_tree_was_whole_for_healthy_for() {
     let mut world = World::under(RULES, &["n1"]);
     world.apply(&spec(1, "update.healthy_for = '5s'"));
     world.advance(ms(4_999));

@@ -1,4 +1,4 @@
-//! Tests of groups: `one_for_all` and `rest_for_one`, on one node and across nodes.
+//! Tests groups: `one_for_all` and `rest_for_one`, on one node and across nodes.
 
 use std::time::Duration;
 
@@ -174,7 +174,7 @@ fn rest_for_one_restarts_the_failed_child_and_all_after_it() {
 }
 
 #[test]
-fn the_next_generation_waits_until_the_former_is_known_to_have_ended() {
+fn a_group_restarts_only_after_all_its_old_processes_are_known_to_have_ended() {
     let mut world = across_nodes(Strategy::OneForAll);
     world.silence("n3"); // Its runner hears nothing and says nothing; c runs on.
     world.crash("/g/a", 1);
@@ -210,7 +210,7 @@ fn a_group_restart_is_charged_once_whatever_else_ends_meanwhile() {
 }
 
 #[test]
-fn an_earlier_member_that_fails_widens_a_running_restart_at_no_further_charge() {
+fn a_crash_of_an_earlier_member_extends_a_rest_for_one_restart_without_a_second_charge() {
     let mut world = across_nodes(Strategy::RestForOne);
     let told = world.sim.events.len();
     world.crash("/g/b", 1); // c is asked to stop and has not ended.
@@ -256,7 +256,7 @@ fn an_earlier_member_that_fails_during_the_delay_of_its_group_is_not_charged() {
 }
 
 #[test]
-fn a_crash_that_costs_nothing_is_followed_by_a_delay_all_the_same() {
+fn an_uncharged_crash_in_a_group_is_still_followed_by_a_backoff() {
     let mut world = across_nodes(Strategy::RestForOne);
     world.crash("/g/b", 1);
     world.lose("n3");
@@ -299,7 +299,7 @@ fn the_budget_of_a_group_counts_restarts_and_not_members() {
 }
 
 #[test]
-fn the_loss_of_a_members_node_triggers_the_strategy_and_costs_nothing() {
+fn losing_the_node_of_a_group_member_restarts_the_group_without_a_charge() {
     let mut world = World::new(&["n1", "n2", "n3"]);
     world.apply(&spread_group(
         Strategy::OneForAll,
@@ -432,7 +432,7 @@ fn a_spec_that_changes_a_child_ends_the_delay_of_its_supervisor() {
 }
 
 #[test]
-fn an_operators_stop_of_a_member_leaves_the_others_alone_and_its_start_too() {
+fn a_manual_stop_start_or_restart_of_a_group_member_does_not_affect_the_other_members() {
     let mut world = across_nodes(Strategy::OneForAll);
     let before = numbers(&world, &["/g/a", "/g/c"]);
     world.stop("/g/b");
@@ -454,7 +454,7 @@ fn a_member_that_an_operator_stopped_stays_down_when_its_group_restarts() {
 }
 
 #[test]
-fn temporary_children_that_their_group_takes_down_are_gone_and_others_return() {
+fn a_group_restart_starts_permanent_and_transient_children_again_but_no_temporary_ones() {
     let mut world = World::new(&["n1"]);
     let children = vec![
         permanent("a"),
@@ -755,7 +755,7 @@ fn a_supervisor_in_a_group_is_ready_when_all_below_it_is() {
 }
 
 #[test]
-fn a_supervisor_that_fails_takes_its_group_along() {
+fn an_escalating_supervisor_in_a_group_triggers_a_restart_of_that_group() {
     let mut world = World::new(&["n1"]);
     let pool = nested("pool", |_, spec| spec.intensity = budget(0, 10), vec![permanent("x")]);
     world.apply(&group(Strategy::RestForOne, vec![permanent("a"), pool, permanent("c")]));

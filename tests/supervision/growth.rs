@@ -1,4 +1,5 @@
-//! Tests of how the work of the rules grows with the size of a cluster. They count visits to members and messages, not time.
+//! Tests how the work of the rules grows with the size of a cluster.
+//! The tests count visits to members and messages, not time.
 
 use std::time::Duration;
 
@@ -72,7 +73,7 @@ fn a_template_runs_20_000_children_and_refuses_one_more() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn a_child_on_demand_costs_the_same_among_100_and_10_000_siblings() {
+fn spawning_a_child_takes_the_same_work_among_100_and_10_000_siblings() {
     let load = &mut Load::new(&[5_000; 3]);
     for (node, known) in load.cluster.nodes.clone() {
         load.step(Command::NodeKnows {
@@ -247,7 +248,7 @@ fn the_runs_of_a_lost_node_end_in_steps() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn a_large_node_that_was_stopped_with_its_cluster_comes_back_without_a_loss() {
+fn the_children_of_a_large_node_count_as_stopped_and_not_as_lost_after_a_cluster_shutdown() {
     let mut load = finished(running(workers(2_100), 2_100));
     let Command::GrantSession(mut request) = load.join("n1", 2_100) else {
         unreachable!()
@@ -321,7 +322,7 @@ fn new_and_colocated_children_are_placed_in_steps() {
 }
 
 #[test]
-fn a_large_group_that_almost_fits_is_not_tried_for_every_event() {
+fn placement_does_not_retry_a_large_group_that_almost_fits_after_every_event() {
     let mut load = same_work([300, 900], |size| {
         // The slots add up, but each node has an odd number, and only one member can fill a gap.
         let mut load = Load::new(&[2 * size - 5, 3, 3]);

@@ -1,4 +1,4 @@
-//! Tests of children that only one node may run.
+//! Tests children that only one node may run.
 
 use pando_protocol::cause::ExitHow;
 use pando_protocol::deploy::{MoveGoal, NewHome, PlannedChange};
@@ -62,7 +62,7 @@ pub fn marker(world: &World) -> FolderMarker {
 }
 
 #[test]
-fn a_child_that_stays_waits_for_its_node_and_must_find_its_marker() {
+fn a_child_with_place_stay_waits_for_its_node_and_expects_the_marker_file_in_its_folder() {
     for keys in [
         "",
         "on_disconnect = 'keep'",
@@ -91,7 +91,7 @@ fn a_child_that_stays_waits_for_its_node_and_must_find_its_marker() {
 }
 
 #[test]
-fn each_worker_of_a_pool_has_its_own_node() {
+fn each_worker_of_a_pool_with_place_stay_waits_for_its_own_node() {
     let mut world = with(&spec("count = 3\nplace.stay = true"));
     ["n1", "n2", "n3"].into_iter().for_each(|node| world.lose(node));
     ["n3", "n2"].into_iter().for_each(|node| world.rejoin(node));
@@ -157,7 +157,7 @@ fn only_an_operator_can_move_a_child_with_place_stay() {
 }
 
 #[test]
-fn a_released_child_may_be_colocated_with_one_that_stays_elsewhere() {
+fn a_child_with_place_stay_can_be_colocated_on_another_node_only_after_rehome_releases_it() {
     let children = [("app", STAY), ("db", STAY)];
     let mut world = with(&written("name = 't'", &children));
     assert_ne!(world.node_of("/t/app"), world.node_of(DB));
@@ -179,7 +179,7 @@ fn a_released_child_may_be_colocated_with_one_that_stays_elsewhere() {
 }
 
 #[test]
-fn a_refused_spec_names_the_new_home_of_a_moved_child() {
+fn the_refusal_of_a_spec_names_the_node_to_which_a_child_was_rehomed() {
     let mut world = with(&spec(STAY));
     assert_eq!(node_of(&mut world, DB), "n1");
     world.stop(DB);
@@ -215,7 +215,7 @@ fn pinned_children_and_their_group_start_again_on_their_drained_node() {
 }
 
 #[test]
-fn a_kept_child_waits_for_an_upgrade_unless_its_node_is_drained() {
+fn a_kept_child_waits_for_its_node_to_return_from_an_upgrade_unless_the_node_is_drained() {
     for returns in [true, false] {
         let mut world = with(&spec("on_disconnect = 'keep'"));
         change(
@@ -237,7 +237,7 @@ fn a_kept_child_waits_for_an_upgrade_unless_its_node_is_drained() {
 }
 
 #[test]
-fn a_spare_does_not_push_two_workers_onto_one_node() {
+fn the_extra_worker_of_a_drain_does_not_cause_two_workers_to_share_a_node() {
     for keys in ["", "place.spread = 'host'"] {
         let mut world = with(&spec(&format!("count = 2\nupdate.extra = 1\n{keys}")));
         drain(&mut world, "n2");
@@ -249,7 +249,7 @@ fn a_spare_does_not_push_two_workers_onto_one_node() {
 }
 
 #[test]
-fn a_failed_migration_does_not_keep_a_spare_from_covering_a_drain() {
+fn a_drain_starts_an_extra_worker_even_if_the_migration_job_of_the_new_version_has_failed() {
     let release = |version: u32| {
         written(
             &format!("name = 't'\nenv.V = {version}"),
@@ -275,7 +275,7 @@ fn a_failed_migration_does_not_keep_a_spare_from_covering_a_drain() {
 }
 
 #[test]
-fn a_failed_start_elsewhere_does_not_decide_where_the_key_ties_a_child() {
+fn adding_place_stay_ties_a_child_to_the_node_of_its_last_process_and_ignores_failed_starts() {
     let mut world = with(&spec("place.node = 'n3'"));
     world.stop(DB);
     world.apply(&spec(""));
@@ -306,7 +306,7 @@ fn a_drain_waits_neither_for_the_dependency_of_a_pinned_child_nor_for_a_child_th
 }
 
 #[test]
-fn a_new_place_ends_the_wait_for_an_upgrade() {
+fn a_kept_child_stops_waiting_for_the_upgrade_of_its_node_if_its_spec_names_another_node() {
     let mut world = with(&spec("on_disconnect = 'keep'"));
     change(
         &mut world,
@@ -318,7 +318,7 @@ fn a_new_place_ends_the_wait_for_an_upgrade() {
 }
 
 #[test]
-fn a_worker_that_waits_for_an_update_to_place_stay_can_be_released_and_stays_on_its_next_node() {
+fn a_worker_still_waiting_for_an_update_to_place_stay_can_be_rehomed_and_stays_on_its_next_node() {
     const LAST: &str = "/t/db/2";
     let pool = "count = 3\nupdate = { healthy_for = '1h', within = '2h' }";
     let mut world = with(&spec(pool));
@@ -353,7 +353,7 @@ fn a_worker_that_waits_for_its_update_is_not_tied_to_a_node_that_its_new_place_e
 }
 
 #[test]
-fn a_later_spec_does_not_tie_a_released_worker_that_waits_for_its_update() {
+fn a_later_spec_does_not_undo_the_rehome_of_a_worker_that_waits_for_its_update() {
     const LAST: &str = "/t/db/2";
     let pool = "count = 3\nupdate = { healthy_for = '1h', within = '2h' }";
     let mut world = World::default();

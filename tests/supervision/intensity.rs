@@ -1,4 +1,4 @@
-//! Tests of restart windows, backoff and rates.
+//! Tests restart windows, backoff and rates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,7 +73,7 @@ fn delays_double_to_the_cap_and_jitter_takes_at_most_half() {
 }
 
 #[test]
-fn a_rate_forgets_after_a_minute() {
+fn the_rate_per_minute_counts_only_the_last_minute() {
     let mut rate = Rate::default();
     for second in 0..100 {
         rate.count(Duration::from_secs(second));

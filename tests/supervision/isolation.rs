@@ -1,4 +1,4 @@
-//! Tests of `when_spent = "hold"`, with which a child fails alone.
+//! Tests `when_spent = "hold"`, with which a child fails alone.
 
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::view::{State, Verdict};
@@ -25,7 +25,7 @@ fn running() -> World {
 }
 
 #[test]
-fn a_process_a_worker_or_a_group_stays_down_alone_until_it_is_started_or_changed() {
+fn a_held_child_stays_down_without_its_siblings_until_it_is_started_or_its_spec_changes() {
     let remedies: [fn(&mut World, &str); 4] = [
         World::start,
         World::restart,
@@ -54,7 +54,7 @@ fn a_process_a_worker_or_a_group_stays_down_alone_until_it_is_started_or_changed
 }
 
 #[test]
-fn each_child_counts_only_its_own_crashes_and_one_may_still_escalate() {
+fn with_when_spent_hold_each_child_has_its_own_budget_and_a_sibling_may_still_escalate() {
     let mut world = running();
     for child in ["/t/p/0", "/t/p/1", "/t/a", "/t/vital"] {
         world.crash_times(child, 5);
@@ -67,7 +67,7 @@ fn each_child_counts_only_its_own_crashes_and_one_may_still_escalate() {
 }
 
 #[test]
-fn explain_does_not_threaten_a_supervisor_whose_children_all_fail_alone() {
+fn explain_says_that_a_supervisor_never_gives_up_if_all_its_children_have_when_spent_hold() {
     let world = running();
     let gives_up = |at| report::explain(&world.sim.cluster, &path(at)).unwrap().gives_up;
     assert!(gives_up("/t/p").starts_with("never"), "{}", gives_up("/t/p"));

@@ -1,4 +1,4 @@
-//! Tests of jobs, the children with `cron` or `job = true`.
+//! Tests jobs, the children with `cron` or `job = true`.
 
 use pando_protocol::cause::{CauseClass, ExitHow};
 use pando_protocol::job::{JobAction, JobRow};
@@ -220,7 +220,7 @@ fn a_run_that_times_out_is_stopped_and_repeated_as_often_as_retries_allows() {
 }
 
 #[test]
-fn a_run_that_may_have_begun_is_not_repeated_if_its_node_goes() {
+fn a_job_run_that_may_have_begun_is_repeated_after_a_node_loss_only_if_retries_allows_it() {
     let endings: [fn(&mut World, &str); 3] = [
         World::lose,
         |world, node| world.say(node, Observation::Leaving),
@@ -356,7 +356,7 @@ fn stops_and_starts_never_run_a_cron_job() {
 }
 
 #[test]
-fn a_run_or_retry_that_a_restart_of_the_tree_prevents_is_not_forgotten() {
+fn a_cron_run_or_retry_that_a_tree_restart_prevents_is_counted_as_skipped_or_failed() {
     let mut world = with(&cron("place.require = ['disk=ssd']\nretries = 1"));
     next_time(&mut world);
     world.restart("/t");
@@ -430,7 +430,7 @@ fn children_after_a_job_start_when_it_has_succeeded() {
 }
 
 #[test]
-fn a_job_runs_again_only_for_new_work_and_an_update_waits_for_it() {
+fn a_job_runs_again_only_if_a_spec_changes_what_it_executes_and_an_update_waits_for_it() {
     let version = |job: &str, number: u32| {
         let env = format!("env.VERSION = '{number}'");
         let children = [
@@ -568,7 +568,7 @@ fn a_child_that_has_started_after_a_job_restarts_without_waiting_for_it_again() 
 }
 
 #[test]
-fn a_child_after_a_cron_job_says_how_to_run_that_job() {
+fn a_child_that_waits_for_a_cron_job_shows_the_command_that_runs_the_job() {
     let world = with(&spec("cron = '@daily'", "after = 'j'"));
     let hint = "the job /t/j has not succeeded yet; `pando job run /t/j` runs it before its next time";
     assert_eq!(world.row("/t/web").waiting.unwrap(), hint);
@@ -615,7 +615,7 @@ fn the_events_of_jobs_store_values_and_readers_get_sentences() {
 }
 
 #[test]
-fn naming_the_stop_signal_of_its_image_does_not_repeat_a_job() {
+fn setting_stop_signal_to_the_default_of_the_image_does_not_run_a_finished_job_again() {
     let keys = format!("job = true\nimage = {{ sha256 = '{}' }}", "ab".repeat(32));
     let mut world = with(&written("name = 't'", &[("web", "")]));
     let node = "n1".parse().unwrap();

@@ -1,4 +1,4 @@
-//! Tests of keys, their state, follow-ups, expiries and chosen retry delays.
+//! Tests keys, their state, follow-ups, expiries and chosen retry delays.
 
 use std::time::Duration;
 
@@ -197,7 +197,7 @@ fn a_key_keeps_its_order_across_retries_and_node_losses_while_other_keys_flow() 
 }
 
 #[test]
-fn only_a_success_changes_the_state_and_a_dead_letter_shows_the_state_that_it_met() {
+fn only_a_successful_message_changes_the_state_of_its_key_and_a_dead_letter_shows_the_state_it_saw() {
     let mut actors = Actors::new("mailbox = {}");
     actors.send(&["a1", "a2", "a3", "a4"]);
     assert_eq!(actors.state_for("a1"), None);
@@ -311,7 +311,7 @@ fn a_result_has_no_effect_if_one_of_its_parts_is_impossible() {
 }
 
 #[test]
-fn a_child_sends_within_its_tree_and_to_what_its_spec_names() {
+fn a_child_may_send_only_within_its_tree_and_to_the_mailboxes_in_its_key_sends_to() {
     let send = |actors: &mut Actors, node: &str, to: &str| {
         let mut sending = Sending::new(path(to), vec![NewMessage::of("x")]);
         sending.child = Some((node.parse().unwrap(), path(WORKER)));
@@ -353,7 +353,7 @@ fn a_mailbox_pauses_while_its_target_exceeds_twice_its_limit() {
 }
 
 #[test]
-fn an_overfull_mailbox_does_not_wait_for_itself_unless_a_result_makes_the_excess_worse() {
+fn an_overfull_mailbox_that_sends_to_itself_pauses_only_if_a_result_adds_to_the_excess() {
     let mut actors = Actors::new("mailbox = {}");
     actors.send(&["a1"]);
     actors.say(

@@ -1,4 +1,4 @@
-//! Tests of stored leases, and of the loss and return of many nodes.
+//! Tests stored leases, and the loss and return of many nodes.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn session<'a>(load: &'a Load, node: &str) -> &'a Session {
 }
 
 #[test]
-fn a_session_gets_the_advised_lease_if_its_node_knows_that_and_keeps_it_until_the_node_reports_another() {
+fn a_new_session_gets_the_advised_lease_if_its_node_supports_that_and_keeps_it_until_a_report() {
     let load = &mut fleet::running(1, 1);
     load.step(Command::AdviseLease(ms(10_000)));
     fleet::join(load, "new");
@@ -31,7 +31,7 @@ fn a_session_gets_the_advised_lease_if_its_node_knows_that_and_keeps_it_until_th
 }
 
 #[test]
-fn a_late_node_ranks_even_behind_an_avoided_one_until_it_beats_again() {
+fn placement_ranks_a_node_with_late_beats_behind_an_avoided_node_until_it_beats_again() {
     let load = &mut fleet::running(2, 1);
     fleet::join(load, "n2");
     let run = load.run("/t0/p/0").clone();
@@ -90,7 +90,7 @@ fn a_node_takes_lost_children_at_a_limited_rate_and_leaves_a_share_to_nodes_that
 }
 
 #[test]
-fn lost_nodes_do_not_share_one_rate() {
+fn the_children_of_several_lost_nodes_do_not_share_one_limit_on_the_start_rate() {
     let load = &mut fleet::running(10, 100);
     fleet::lose_all(load);
     assert!(fleet::return_all(load) < ms(3_000));

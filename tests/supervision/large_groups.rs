@@ -1,4 +1,4 @@
-//! Tests of the cost of changes and reads while groups of hundreds wait to leave a drained node, or to return to it.
+//! Tests the cost of changes and reads while groups of hundreds wait to leave a drained node, or to return to it.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tests of children with `place.stay` that leave their tree and return, and of the warnings about their data.
+//! Tests children with `place.stay` that are removed and added again, and the warnings about their data.
 
 use pando_protocol::cause::ExitHow;
 use pando_protocol::deploy::{NewHome, PlannedChange};
@@ -117,12 +117,12 @@ pub fn story() -> Vec<(Stamp, Command)> {
 }
 
 #[test]
-fn a_child_returns_to_its_folder_until_that_is_pruned() {
+fn a_child_with_place_stay_that_is_removed_and_added_again_gets_its_old_folder_unless_it_was_pruned() {
     story();
 }
 
 #[test]
-fn older_rules_remember_no_folder() {
+fn older_rules_do_not_remember_the_folder_of_a_removed_child() {
     let mut world = on_n3(8);
     assert_eq!(delete(&mut world), []);
     apply(&mut world, spec(""));
@@ -130,7 +130,7 @@ fn older_rules_remember_no_folder() {
 }
 
 #[test]
-fn a_child_waits_for_its_node_unless_that_is_removed() {
+fn a_child_that_is_added_again_waits_for_the_node_of_its_old_folder_unless_that_node_is_removed() {
     for (is_removed, is_back) in [(false, false), (true, false), (true, true)] {
         let mut world = deleted();
         world.lose("n3");
@@ -150,7 +150,7 @@ fn a_child_waits_for_its_node_unless_that_is_removed() {
 }
 
 #[test]
-fn a_place_that_excludes_the_node_starts_the_child_afresh() {
+fn a_child_that_is_added_again_gets_a_new_folder_if_its_place_excludes_the_node_of_the_old_one() {
     let colocated = written(
         "name = 't'\ncolocate = true",
         &[("db", STAY), ("app", "place.node = 'n2'")],
@@ -182,7 +182,7 @@ fn a_spec_that_never_runs_leaves_the_remembered_folder_unchanged() {
 }
 
 #[test]
-fn colocated_children_follow_a_child_that_returns() {
+fn colocated_siblings_follow_a_child_that_is_added_again_to_the_node_of_its_old_folder() {
     for root in ["colocate = true", "strategy = 'one_for_all'\ncolocate = true"] {
         for is_drained in [false, true] {
             let root = format!("name = 't'\n{root}");
@@ -250,7 +250,7 @@ fn a_long_list_of_folders_is_cut() {
 }
 
 #[test]
-fn a_child_that_was_added_without_place_stay_returns_once_it_gets_that_key() {
+fn a_child_that_is_added_again_without_place_stay_moves_to_its_old_folder_once_it_gets_that_key() {
     for keys in ["", "update = {}"] {
         let mut world = deleted();
         assert_eq!(apply(&mut world, without_stay(keys)), [LeftKind::NoReturn]);
@@ -261,7 +261,7 @@ fn a_child_that_was_added_without_place_stay_returns_once_it_gets_that_key() {
 }
 
 #[test]
-fn the_workers_of_a_pool_return_in_a_rolling_update() {
+fn adding_place_stay_moves_the_workers_of_a_pool_back_to_their_old_folders_in_a_rolling_update() {
     let pool = "count = 2\nupdate = {}";
     let mut world = deleted();
     apply(&mut world, spec(&format!("{pool}\nplace.node = 'n3'")));
@@ -287,7 +287,7 @@ fn the_remembered_folder_survives_a_spec_without_place_stay() {
 }
 
 #[test]
-fn a_place_or_an_admin_can_keep_a_child_in_its_newer_folder() {
+fn place_node_or_rehome_keeps_a_child_in_its_newer_folder_instead_of_its_old_one() {
     let mut world = strayed();
     assert_eq!(apply(&mut world, spec("place.node = 'n1'")), [LeftKind::NoReturn]);
     assert_runs(&world, "n1", 1);
@@ -324,7 +324,7 @@ fn a_child_that_is_deleted_after_the_removal_of_its_node_starts_afresh() {
 }
 
 #[test]
-fn a_folder_that_has_lost_its_marker_gets_a_new_number() {
+fn a_folder_whose_marker_file_is_missing_gets_a_marker_with_a_new_number() {
     for keys in ["", "restart = 'temporary'", "job = true"] {
         let mut world = deleted();
         let earlier = world.sim.cluster.left_folders.all()[&path(DB)].marker;
@@ -343,7 +343,7 @@ fn a_folder_that_has_lost_its_marker_gets_a_new_number() {
 }
 
 #[test]
-fn the_removal_of_count_names_the_folders_of_the_workers() {
+fn removing_count_from_a_spec_warns_about_the_folders_that_the_workers_leave_behind() {
     let mut world = deleted();
     apply(&mut world, spec("count = 1"));
     delete(&mut world);

@@ -1,4 +1,4 @@
-//! Tests of each limit that the rules enforce: a request at the limit works, and one just above it is refused.
+//! Tests each limit that the rules enforce: a request at the limit works, and one just above it is refused.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tests of failing liveness checks, and of limits that only some nodes can enforce.
+//! Tests failing liveness checks, and limits that only some nodes can enforce.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -146,7 +146,7 @@ fn an_unhealthy_child_is_charged_and_restarted_even_if_it_exits_cleanly() {
 }
 
 #[test]
-fn a_pool_whose_workers_all_fail_restarts_them_in_turns_and_keeps_its_budget() {
+fn if_all_workers_fail_their_liveness_check_they_restart_one_at_a_time_without_a_charge() {
     let mut world = running(&pool(3, budget(0, 60)));
     WORKERS.iter().for_each(|worker| check(&mut world, worker, FAILED));
     assert_eq!(endings(&mut world), [1, 0, 0]);
@@ -167,7 +167,7 @@ fn a_pool_whose_workers_all_fail_restarts_them_in_turns_and_keeps_its_budget() {
 }
 
 #[test]
-fn a_worker_that_is_stopped_or_removed_passes_its_turn_on() {
+fn stopping_or_removing_an_unhealthy_worker_lets_the_next_unhealthy_one_restart() {
     for change in [
         Change::Stop(path(WORKERS[2])),
         Change::Scale {
@@ -255,7 +255,7 @@ fn a_new_limit_moves_a_running_child_and_is_refused_if_no_node_can_enforce_it() 
 }
 
 #[test]
-fn a_stopped_worker_does_not_hide_that_all_others_fail() {
+fn a_stopped_worker_is_ignored_when_deciding_whether_all_workers_fail_their_liveness_check() {
     let mut world = running(&pool(3, budget(5, 60)));
     world.stop(WORKERS[2]);
     WORKERS.iter().for_each(|worker| check(&mut world, worker, FAILED));

@@ -1,4 +1,4 @@
-//! Tests of retries while a backlog keeps the buffers of fast workers full.
+//! Tests retries while a backlog keeps the buffers of fast workers full.
 
 use pando_protocol::mail::Word;
 use pando_protocol::spec::Attempts;
@@ -55,7 +55,7 @@ fn assert_done_before_the_backlog(story: &Story, number: u64) {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn scattered_bad_messages_die_on_the_way_and_make_no_worker_sick() {
+fn scattered_failing_messages_in_a_backlog_become_dead_letters_and_make_no_worker_sick() {
     let mut story = fast_pool(&["n1"], 450);
     work(&mut story, 550, |number| number % 40 == 0);
     let row = story.row();

@@ -1,4 +1,4 @@
-//! Tests of who is charged if a worker or a node dies while it holds messages. Sick workers are in `mail_failures`.
+//! Tests who is charged if a worker or a node dies while it holds messages. Sick workers are in `mail_failures`.
 
 use std::time::Duration;
 
@@ -391,7 +391,7 @@ fn a_delivery_costs_as_much_beside_thousands_of_suspects_as_beside_ten() {
 }
 
 #[test]
-fn only_a_trial_convicts_a_message_of_node_losses() {
+fn node_losses_make_a_message_a_dead_letter_only_after_a_trial() {
     for (most, lost) in [(1, 2), (2, 2), (3, 3)] {
         let mut story = Story::new(&["n1", "n2"], 1, |mailbox| mailbox.max_node_losses = most);
         story.send(1);
@@ -410,7 +410,7 @@ fn only_a_trial_convicts_a_message_of_node_losses() {
 }
 
 #[test]
-fn a_trial_that_is_lost_together_with_another_node_convicts_nothing_and_is_repeated() {
+fn a_trial_is_repeated_and_makes_no_dead_letter_if_another_node_is_lost_at_the_same_time() {
     for (is_trial_lost_first, lease) in [(true, 2), (false, 2), (true, 20), (false, 20)] {
         let mut story = Story::new(&["n1", "n2", "n3"], 1, |mailbox| mailbox.max_node_losses = 1);
         story
@@ -437,7 +437,7 @@ fn a_trial_that_is_lost_together_with_another_node_convicts_nothing_and_is_repea
 }
 
 #[test]
-fn a_node_that_died_in_the_same_outage_convicts_nothing() {
+fn several_nodes_that_die_in_one_outage_do_not_make_a_message_a_dead_letter() {
     for (most, until_next_report) in [(1, ms(100)), (2, ms(100)), (2, SECOND * 30), (3, SECOND * 30)] {
         let mut story = Story::new(&["n1", "n2", "n3"], 3, |mailbox| mailbox.max_node_losses = most);
         story.send(1);
@@ -491,7 +491,7 @@ fn the_search_for_a_poison_message_halves_the_suspects_on_one_worker_while_the_o
 }
 
 #[test]
-fn a_culprit_is_retried_alone_so_no_second_search_is_needed() {
+fn a_message_that_crashed_its_worker_is_retried_alone() {
     let mut story = concurrent(1);
     story.send(40);
     story.crash(0, &[1]);
@@ -531,7 +531,7 @@ fn a_message_that_kills_its_worker_before_it_is_started_becomes_a_dead_letter() 
 }
 
 #[test]
-fn if_the_next_run_dies_too_the_budget_is_charged_and_no_message_is_suspect() {
+fn a_worker_that_keeps_crashing_before_it_starts_a_message_is_charged_instead_of_the_message() {
     let mut story = one_worker(1);
     for paid in 0..4 {
         story.until_ready(0);
@@ -548,7 +548,7 @@ fn if_the_next_run_dies_too_the_budget_is_charged_and_no_message_is_suspect() {
 }
 
 #[test]
-fn a_normal_exit_is_free_only_after_a_handled_message() {
+fn a_normal_exit_of_a_worker_is_uncharged_only_after_it_has_handled_a_message() {
     let mut story = one_worker(9);
     for number in 1..=8 {
         story.until_ready(0);
@@ -570,7 +570,7 @@ fn a_normal_exit_is_free_only_after_a_handled_message() {
 }
 
 #[test]
-fn a_restart_that_a_message_paid_for_shows_in_the_tree() {
+fn pando_tree_counts_a_restart_whose_crash_was_charged_to_a_message() {
     let mut story = one_worker(1);
     story.crash(0, &[1]);
     story.until_ready(0);

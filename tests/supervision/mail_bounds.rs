@@ -1,4 +1,4 @@
-//! Tests of how many ids a mailbox remembers, and how many messages a worker gets in advance.
+//! Tests how many ids a mailbox remembers, and how many messages a worker gets in advance.
 
 use std::sync::Arc;
 use std::time::Duration;

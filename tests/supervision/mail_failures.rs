@@ -1,4 +1,4 @@
-//! Tests of workers that fail or crash on many messages: outages, bad messages, and the events about them.
+//! Tests workers that fail or crash on many messages: outages, bad messages, and the events about them.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ fn events(story: &Story, kind: EventKind) -> Vec<String> {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn an_outage_makes_dead_letters_only_of_held_messages_and_of_one_more_each_minute() {
+fn in_an_outage_only_delivered_messages_and_one_more_each_minute_become_dead_letters() {
     for (workers, prefetch, attempts, dead) in [(1, 1, 3, 0), (3, 16, 3, 0), (1, 1, 1, 5 + 2), (1, 16, 1, 4 + 16 + 2)] {
         let mut story = Story::new(&["n1"], workers, |mailbox| {
             (mailbox.prefetch, mailbox.max_attempts) = (prefetch, Attempts::Limited(attempts));
@@ -88,7 +88,7 @@ fn an_outage_makes_dead_letters_only_of_held_messages_and_of_one_more_each_minut
 }
 
 #[test]
-fn with_one_attempt_no_message_runs_twice_and_a_restart_ends_the_pause() {
+fn with_max_attempts_1_no_message_runs_twice_and_a_restart_lets_a_sick_worker_continue() {
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.max_attempts = Attempts::Limited(1));
     for _ in 0..12 {
         story.send(1);
@@ -193,7 +193,7 @@ fn failures_of_the_stopping_old_version_do_not_make_the_new_one_sick() {
 }
 
 #[test]
-fn a_last_attempt_prefers_an_idle_worker_that_is_well() {
+fn a_last_attempt_prefers_an_idle_worker_without_recent_failures() {
     let mut story = Story::new(&["n1"], 3, |mailbox| mailbox.max_attempts = Attempts::Limited(3));
     story.send(1);
     for worker in 0..2 {
@@ -205,7 +205,7 @@ fn a_last_attempt_prefers_an_idle_worker_that_is_well() {
 }
 
 #[test]
-fn messages_that_all_need_their_last_attempt_are_done() {
+fn messages_that_succeed_only_at_their_last_attempt_all_end_as_done() {
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.retry_delay = ms(100));
     story.send(30);
     work(&mut story, 70, |story, number| story.charged(number) < 2);

@@ -1,4 +1,4 @@
-//! Tests of the ids of messages: those that Pando assigns, and those that senders choose.
+//! Tests the ids of messages: those that Pando assigns, and those that senders choose.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Tests of poison messages, dead letters and redrives, without real processes.
+//! Tests poison messages, dead letters and redrives, without real processes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -112,7 +112,7 @@ fn unlimited_attempts_need_a_retry_delay() {
 }
 
 #[test]
-fn only_the_started_message_is_charged_and_its_neighbours_are_done() {
+fn a_crash_charges_only_the_started_message_and_the_prefetched_ones_end_as_done() {
     let mut story = Story::new(&["n1"], 1, |mailbox| {
         mailbox.max_attempts = Attempts::Limited(2);
         mailbox.prefetch = 10;

@@ -1,4 +1,4 @@
-//! Tests of the number of messages that a worker holds if commits are slow.
+//! Tests the number of messages that a worker holds if commits are slow.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tests of how a mailbox accepts, stores and delivers messages, and of the commands that operators use on it.
+//! Tests how a mailbox accepts, stores and delivers messages, and the commands that operators use on it.
 
 use std::time::Duration;
 
@@ -228,7 +228,7 @@ fn the_delay_of_a_repeatedly_returned_message_grows_to_one_second() {
 }
 
 #[test]
-fn a_paused_mailbox_hands_nothing_out_and_takes_everything_in() {
+fn a_paused_mailbox_accepts_messages_but_delivers_none() {
     let mut story = Story::new(&["n1"], 1, |_| {});
     story.send(1);
     story.change(Change::Pause(at())).expect("it is paused");
@@ -283,7 +283,7 @@ fn a_mailbox_with_messages_is_removed_only_if_the_request_says_what_to_do_with_t
 }
 
 #[test]
-fn the_workers_of_a_pool_share_one_mailbox_and_scaling_gives_back_what_a_leaving_one_holds() {
+fn the_workers_of_a_pool_share_one_mailbox_and_scaling_down_requeues_the_messages_of_removed_ones() {
     let mut story = Story::new(&["n1"], 3, |mailbox| mailbox.prefetch = 2);
     story.send(6);
     assert_eq!(
@@ -440,7 +440,7 @@ fn repeated_reports_of_a_former_run_change_nothing_and_a_snapshot_restores_the_s
 }
 
 #[test]
-fn a_letter_that_dies_twice_at_one_time_is_counted_once_and_keeps_its_newest_reply() {
+fn a_message_that_becomes_a_dead_letter_twice_in_one_instant_counts_once_and_keeps_its_last_reply() {
     let mut story = Story::new(&["n1"], 1, |_| {});
     let number = story
         .sim

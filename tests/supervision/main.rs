@@ -1,4 +1,4 @@
-//! Tests of the supervision rules, with one file for each subject.
+//! Tests the supervision rules, with one file for each subject.
 
 mod access;
 mod avoided_nodes;

@@ -1,4 +1,4 @@
-//! Tests of the cost of one change that places many children, or that finds no node for them.
+//! Tests the cost of one change that places many children, or that finds no node for them.
 
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Change;
@@ -136,7 +136,7 @@ fn the_cost_of_children_that_wait_for_room_grows_linearly() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn the_loss_of_a_large_node_is_stored_in_a_form_that_the_version_in_use_can_read() {
+fn the_loss_of_a_large_node_is_stored_in_the_format_of_the_active_rules_version() {
     let kinds = [
         (7, TeardownKind::Lost("killed (obituary)".into())),
         (RULES, TeardownKind::Obituary("killed".into())),

@@ -1,4 +1,4 @@
-//! Tests of how sessions begin and end, and of how fast the children of a lost node move.
+//! Tests how sessions begin and end, and how fast the children of a lost node move.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -63,7 +63,7 @@ fn a_new_session_ends_the_old_one_only_with_a_proof_that_its_processes_are_gone(
 }
 
 #[test]
-fn requests_that_are_granted_late_leave_no_sessions_behind_and_are_no_losses() {
+fn session_requests_that_are_granted_late_leave_no_extra_sessions_and_count_as_no_node_loss() {
     let mut world = world();
     let run = world.run("/t/a").expect("it runs").clone();
     for _ in 0..30 {
@@ -236,7 +236,7 @@ fn a_temporary_child_that_an_operator_restarts_runs_again_although_its_node_is_l
 }
 
 #[test]
-fn a_loss_while_a_supervisor_stops_moves_nothing_and_the_stop_goes_on() {
+fn a_node_loss_does_not_restart_the_children_of_a_stopping_supervisor() {
     let mut world = World::new(&["n1", "n2"]);
     world.apply(&tree("t", |_| {}, vec![permanent("a"), permanent("b"), permanent("c")]));
     world.change(pando_protocol::message::Change::Stop(path("/t"))).unwrap();
@@ -373,7 +373,7 @@ fn a_manual_restart_after_a_node_loss_obeys_the_limit_on_the_start_rate() {
 }
 
 #[test]
-fn before_version_8_losses_one_after_the_other_share_one_queue() {
+fn before_rules_version_8_the_children_of_several_lost_nodes_share_one_start_rate_limit() {
     let mut world = World::new(&["n1"]);
     world.sim.cluster.head.rules = 7;
     let names: Vec<String> = (0..60).map(|n| format!("c{n}")).collect();

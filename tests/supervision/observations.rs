@@ -1,4 +1,4 @@
-//! Tests of late, repeated and unknown reports from runners, and of retried writes.
+//! Tests late, repeated and unknown reports from runners, and retried writes.
 
 use std::time::Duration;
 
@@ -132,7 +132,7 @@ fn observations_from_another_node_or_an_older_session_do_not_affect_the_run() {
 }
 
 #[test]
-fn never_started_counts_only_for_a_run_that_should_end() {
+fn a_never_started_report_is_ignored_unless_the_run_was_asked_to_stop() {
     let mut world = World::new(&["n1"]);
     world
         .change(Change::Apply(tree("t", |_| {}, vec![permanent("a")])))
@@ -149,7 +149,7 @@ fn never_started_counts_only_for_a_run_that_should_end() {
 }
 
 #[test]
-fn ready_before_started_is_ignored() {
+fn a_ready_report_before_the_started_report_is_ignored() {
     let mut world = World::new(&["n1"]);
     world
         .change(Change::Apply(tree("t", |_| {}, vec![permanent("a")])))
@@ -215,7 +215,7 @@ fn a_lagging_timestamp_never_sets_the_cluster_time_back() {
 }
 
 #[test]
-fn the_largest_numbers_are_taken_like_any_other() {
+fn commands_with_maximal_numbers_and_durations_cause_no_overflow() {
     let mut world = World::new(&["n1", "n2"]);
     world.apply(&tree("t", |_| {}, vec![permanent("a"), permanent("b")]));
     let mut cluster = world.sim.cluster.clone();

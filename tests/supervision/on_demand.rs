@@ -1,4 +1,4 @@
-//! Tests of templates, their children, and tasks.
+//! Tests templates, their children, and tasks.
 
 use pando_protocol::ids::Path;
 use pando_protocol::message::Change;
@@ -85,7 +85,7 @@ pub fn story() -> Vec<(Stamp, Command)> {
 }
 
 #[test]
-fn a_child_restarts_after_a_crash_and_disappears_when_it_ends() {
+fn a_spawned_child_restarts_after_a_crash_and_disappears_after_a_normal_exit() {
     let mut world = running("");
     world.crash("/t/s/a", 1);
     world.crash("/t/s/b", 0);
@@ -104,7 +104,7 @@ fn a_child_restarts_after_a_crash_and_disappears_when_it_ends() {
 }
 
 #[test]
-fn wrong_requests_are_refused_and_change_nothing() {
+fn invalid_spawn_despawn_and_template_changes_are_refused_and_change_nothing() {
     let mut world = running("");
     let before = world.sim.cluster.members.clone();
     let with_parameters = |list| {
@@ -170,7 +170,7 @@ fn wrong_templates_are_refused() {
 }
 
 #[test]
-fn a_new_spec_keeps_the_children_and_updates_them_one_by_one() {
+fn a_new_spec_keeps_the_spawned_children_and_updates_them_one_by_one() {
     let mut world = running("");
     assert_eq!(world.apply(&sessions("")), []);
     let smaller = written(
@@ -191,7 +191,7 @@ fn a_new_spec_keeps_the_children_and_updates_them_one_by_one() {
 }
 
 #[test]
-fn the_children_share_one_budget_and_come_back_after_an_escalation() {
+fn spawned_children_share_one_budget_and_start_again_after_an_escalation() {
     let mut world = running("");
     world.crash_times("/t/s/a", 3);
     world.crash_times("/t/s/b", 3);
@@ -243,7 +243,7 @@ fn a_task_lives_while_it_is_renewed_and_is_left_out_of_backups() {
 }
 
 #[test]
-fn a_broken_update_costs_only_the_first_temporary_child() {
+fn a_broken_update_of_a_template_ends_only_its_first_temporary_child() {
     const KEYS: &str = "restart = 'temporary'\nupdate = {}";
     let mut world = running(KEYS);
     world.apply(&sessions(&format!("{KEYS}\nenv.V = 'broken'")));
@@ -267,7 +267,7 @@ pub fn exec(name: &str, child: &str) -> TreeSpec {
 }
 
 #[test]
-fn a_task_like_a_stopped_child_runs_where_that_child_last_had_a_process() {
+fn an_exec_for_a_stopped_child_runs_on_the_node_of_its_last_process() {
     let mut world = World::default();
     world.sim.announces_versions = true;
     ["n1", "n2"].into_iter().for_each(|node| world.join(node, 10, &[]));
@@ -286,7 +286,7 @@ fn a_task_like_a_stopped_child_runs_where_that_child_last_had_a_process() {
 }
 
 #[test]
-fn a_task_like_a_child_gets_its_node_and_its_settings() {
+fn an_exec_runs_on_the_node_of_its_child_and_with_the_settings_of_that_child() {
     let mut world = running("env.A = 'a'");
 
     let node = world.node_of("/t/s/b").unwrap();

@@ -1,4 +1,4 @@
-//! Tests of stopping, starting and restarting processes and supervisors in every state.
+//! Tests stopping, starting and restarting processes and supervisors in every state.
 
 use std::time::Duration;
 
@@ -79,7 +79,7 @@ fn a_process_in_its_backoff_stops_at_once_and_starts_without_the_old_delay() {
 }
 
 #[test]
-fn a_process_that_waits_for_room_stops_and_starts() {
+fn a_process_that_waits_for_a_free_slot_can_be_stopped_and_started() {
     let mut world = World::new(&[]);
     world.apply(&tree("t", |_| {}, vec![permanent("a")]));
     assert_eq!(world.row("/t/a").state, State::Waiting);
@@ -135,7 +135,7 @@ fn a_restart_of_a_process_that_waits_ends_its_delay() {
 }
 
 #[test]
-fn a_supervisor_stops_with_all_below_it_and_starts_with_all_below_it() {
+fn stopping_and_starting_a_supervisor_applies_to_all_its_descendants() {
     let mut world = world();
     world.stop("/t/pool");
     assert_eq!(
@@ -158,7 +158,7 @@ fn a_supervisor_that_is_started_while_it_still_stops_is_up_again_once_all_is_dow
 }
 
 #[test]
-fn a_supervisor_in_its_backoff_stops_starts_and_restarts() {
+fn a_supervisor_in_its_backoff_can_be_stopped_started_and_restarted() {
     let mut world = world();
     world.crash_times("/t/pool/x", 2);
     world.settle();
@@ -175,7 +175,7 @@ fn a_supervisor_in_its_backoff_stops_starts_and_restarts() {
 }
 
 #[test]
-fn stopping_a_supervisor_that_fails_wins_over_its_failure() {
+fn a_supervisor_that_is_stopped_while_it_escalates_ends_as_stopped_and_not_as_failed() {
     let mut world = world();
     world.crash_times("/t/pool/x", 2);
     assert_eq!(world.row("/t/pool").state, State::Stopping);
@@ -201,7 +201,7 @@ fn a_child_stopped_below_a_stopped_supervisor_stays_down_when_that_starts() {
 }
 
 #[test]
-fn a_failed_tree_refuses_stop_and_start_says_what_to_do_and_is_cleared_by_a_restart() {
+fn a_failed_tree_refuses_stop_and_start_with_advice_and_accepts_a_restart() {
     let mut world = world();
     world.crash_times("/t/a", 6);
     world.settle();
@@ -216,7 +216,7 @@ fn a_failed_tree_refuses_stop_and_start_says_what_to_do_and_is_cleared_by_a_rest
 }
 
 #[test]
-fn restarting_a_supervisor_that_is_failing_clears_it_before_it_has_failed() {
+fn restarting_a_tree_while_it_escalates_prevents_its_failure() {
     let mut world = world();
     world.crash_times("/t/a", 6);
     assert_eq!(world.row("/t").state, State::Stopping);
@@ -226,7 +226,7 @@ fn restarting_a_supervisor_that_is_failing_clears_it_before_it_has_failed() {
 }
 
 #[test]
-fn paths_that_are_not_there_are_refused_with_the_nearest_that_is() {
+fn an_unknown_path_is_refused_with_the_most_similar_existing_path() {
     let mut world = world();
     for change in [
         Change::Start(path("/t/pol/x")),

@@ -1,4 +1,4 @@
-//! Tests of `on_disconnect = "continue"` and `stop_after` while a node is cut off.
+//! Tests `on_disconnect = "continue"` and `stop_after` while a node is cut off.
 
 use std::time::Duration;
 
@@ -93,7 +93,7 @@ pub fn story() -> Vec<(pando_supervision::Stamp, Command)> {
 }
 
 #[test]
-fn a_child_that_continues_is_replaced_at_once_and_its_copy_stops_when_the_node_returns() {
+fn a_child_with_on_disconnect_continue_is_replaced_at_once_and_its_old_copy_stops_on_reconnect() {
     let mut world = world(CONTINUE, &["n2"]);
     cut_off(&mut world, "n1");
     world.settle();
@@ -105,7 +105,7 @@ fn a_child_that_continues_is_replaced_at_once_and_its_copy_stops_when_the_node_r
 }
 
 #[test]
-fn the_same_process_goes_on_if_no_node_could_take_a_replacement() {
+fn a_cut_off_child_keeps_its_process_if_no_node_could_take_a_replacement() {
     let mut world = world(CONTINUE, &[]);
     let pid = world.row("/t/a").pid;
     // Another child has been waiting for the only slot.
@@ -130,7 +130,7 @@ fn the_same_process_goes_on_if_no_node_could_take_a_replacement() {
 }
 
 #[test]
-fn the_same_process_goes_on_if_its_replacement_was_sent_to_a_node_that_is_cut_off_too() {
+fn a_cut_off_child_keeps_its_process_if_its_replacement_was_assigned_to_another_cut_off_node() {
     for is_known in [false, true] {
         let mut world = world(CONTINUE, &["n2"]);
         world.silence("n2");
@@ -175,7 +175,7 @@ fn report_copy(world: &mut World, name: &str) {
 }
 
 #[test]
-fn the_copy_goes_on_if_its_replacement_has_started_but_is_not_ready() {
+fn a_cut_off_copy_is_kept_on_reconnect_if_its_replacement_has_started_but_is_not_ready() {
     for (rules, on_n1, on_n2) in [(7, vec![], vec![2]), (pando_supervision::RULES, vec![1], vec![])] {
         let mut world = with_slow_replacement(rules);
         report_copy(&mut world, "n1");
@@ -189,7 +189,7 @@ fn the_copy_goes_on_if_its_replacement_has_started_but_is_not_ready() {
 }
 
 #[test]
-fn the_copy_outlasts_a_replacement_that_crashes_or_dies_with_its_node_before_it_is_ready() {
+fn a_cut_off_copy_is_kept_on_reconnect_if_its_replacement_has_ended_before_it_became_ready() {
     let endings: [fn(&mut World); 2] = [|world| world.crash("/t/a", 1), |world| world.lose("n2")];
     for end in endings {
         let mut world = with_slow_replacement(pando_supervision::RULES);
@@ -200,7 +200,7 @@ fn the_copy_outlasts_a_replacement_that_crashes_or_dies_with_its_node_before_it_
 }
 
 #[test]
-fn no_stop_restart_update_or_drain_waits_for_a_copy_or_is_undone_by_it() {
+fn no_stop_restart_update_or_drain_waits_for_a_cut_off_copy_or_is_undone_by_its_return() {
     let changed = spec(&format!("{CONTINUE}\nenv = {{ A = 'b' }}"));
     let restarts = [
         Change::Restart(path("/t/a")),
@@ -281,7 +281,7 @@ fn a_node_that_is_cut_off_obeys_restart_and_on_exit() {
 }
 
 #[test]
-fn a_temporary_child_that_continues_is_not_given_up_until_it_is_stopped() {
+fn a_cut_off_temporary_child_with_on_disconnect_continue_is_awaited_until_it_is_stopped() {
     let mut world = world(&format!("{CONTINUE}\nrestart = 'temporary'"), &["n2"]);
     cut_off(&mut world, "n1");
     world.advance(ms(60_000));
@@ -346,7 +346,7 @@ fn a_new_leader_restarts_the_countdown_of_stop_after() {
 }
 
 #[test]
-fn the_countdown_uses_the_longest_shutdown_that_the_node_may_know() {
+fn the_wait_for_stop_after_includes_the_longest_grace_period_that_the_cut_off_node_may_know() {
     let mut world = world(PATIENT, &["n2"]);
     for shutdown in ["60s", "1s"] {
         let differences = world.apply(&spec(&format!("{PATIENT}\nshutdown = '{shutdown}'")));
@@ -359,7 +359,7 @@ fn the_countdown_uses_the_longest_shutdown_that_the_node_may_know() {
 }
 
 #[test]
-fn a_child_with_stop_after_goes_on_if_its_node_returns_in_time_and_a_proof_ends_the_wait() {
+fn a_child_with_stop_after_survives_a_short_outage_and_is_replaced_at_once_if_its_node_dies() {
     let mut world = world(PATIENT, &["n2"]);
     cut_off(&mut world, "n1");
     world.advance(ms(25_000));

@@ -1,5 +1,5 @@
-//! Tests that an outage which meets an operator's action still ends by itself. `tests/cluster/pairs.rs` also checks the
-//! list of problems.
+//! Tests that an application recovers by itself from an outage that is combined with an operator's action.
+//! `tests/cluster/pairs.rs` also checks the list of problems.
 
 use std::time::Duration;
 
@@ -19,12 +19,12 @@ fn play(cases: &[Case], skips_checks: bool) {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn each_pair_of_a_trouble_and_an_action_ends_without_a_command() {
+fn the_application_recovers_by_itself_from_each_fault_combined_with_each_operator_action() {
     play(&cases(), false);
 }
 
 #[test]
-fn a_deploy_during_a_short_outage_ends_without_a_command() {
+fn the_application_recovers_by_itself_from_a_deploy_during_a_short_outage() {
     let actions = [Action::Deploy, Action::BrokenDeploy];
     play(
         &actions.map(|action| Case(Trouble::ShortOutage, action, Moment::During)),
@@ -33,7 +33,7 @@ fn a_deploy_during_a_short_outage_ends_without_a_command() {
 }
 
 #[test]
-fn a_site_answers_most_of_the_time_in_which_a_flapping_dependency_is_there() {
+fn a_site_with_a_flapping_dependency_answers_for_most_of_the_time_that_the_dependency_is_up() {
     let mut app = deployed(true);
     let (mut there, mut answered) = (0, 0);
     let mut time = Duration::ZERO;

@@ -1,4 +1,4 @@
-//! Tests of the placement of children on nodes, and of the reasons for which a child waits.
+//! Tests the placement of children on nodes, and the reasons for which a child waits.
 
 use std::time::Duration;
 
@@ -205,7 +205,7 @@ fn children_that_wait_are_placed_in_the_order_in_which_they_began() {
 }
 
 #[test]
-fn a_crash_restart_stays_on_its_node_and_keeps_its_room() {
+fn a_crashed_child_restarts_on_the_same_node_and_keeps_its_slot() {
     let mut world = World::new(&[]);
     world.join("n1", 1, &[]);
     world.apply(&tree("t", |_| {}, vec![permanent("a"), permanent("b")]));

@@ -1,4 +1,4 @@
-//! Tests of drains, restarts, rebalancing and updates of workers that are slow to start.
+//! Tests drains, restarts, rebalancing and updates of workers that are slow to start.
 
 use std::collections::BTreeSet;
 
@@ -210,7 +210,7 @@ fn no_spare_worker_outlives_a_pool_that_shrinks_during_its_update() {
 }
 
 #[test]
-fn a_version_that_never_becomes_ready_stops_no_worker_if_a_spare_one_tries_it() {
+fn with_update_extra_a_version_that_never_becomes_ready_stops_no_old_worker() {
     for keys in ["update.extra = 1", "update = { extra = 1, otherwise = 'revert' }"] {
         let mut world = cluster(&["n1", "n2"], &web("a", 1, keys));
         let before = serving(&world);
@@ -309,7 +309,7 @@ fn an_old_worker_restarts_although_the_migration_of_the_new_version_has_failed()
 }
 
 #[test]
-fn a_child_on_every_node_follows_the_nodes_that_match() {
+fn a_pool_with_count_every_node_has_one_worker_on_each_available_node_that_matches_its_place() {
     let spec = written(
         "name = 't'",
         &[("web", "count = 'every_node'\nenv.V = 'a'\nplace.require = ['zone=a']")],
@@ -330,7 +330,7 @@ fn a_child_on_every_node_follows_the_nodes_that_match() {
 }
 
 #[test]
-fn a_worker_on_a_silent_node_counts_as_away() {
+fn a_drain_does_not_stop_a_worker_while_another_worker_of_its_pool_is_unreachable() {
     let mut world = cluster(&["n1", "n2"], &web("a", 2, "on_disconnect = 'keep'"));
     world.join("n3", 100, &[]);
     world

@@ -1,4 +1,4 @@
-//! Property tests that run thousands of random sequences of commands, and check each step.
+//! Runs thousands of random sequences of commands as property tests, and checks each step.
 //!
 //! `PANDO_SEED` sets the first seed, `PANDO_SEQUENCES` how many follow; a failing sequence prints the line that repeats it.
 
@@ -125,7 +125,7 @@ fn random_sequences_break_no_rule_and_heal() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn sequences_that_found_a_fault_of_the_rules_pass() {
+fn seeds_that_once_found_a_bug_in_the_rules_still_pass() {
     for (seed, fault) in MENDED {
         for raised_after in BTreeSet::from([0, raised_after(seed), usize::MAX]) {
             run(seed, raised_after).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
@@ -135,7 +135,7 @@ fn sequences_that_found_a_fault_of_the_rules_pass() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn sequences_with_policies_that_found_a_fault_of_the_rules_pass() {
+fn seeds_that_once_found_a_bug_in_updates_dependencies_or_planned_work_still_pass() {
     for (run, seed, fault) in [
         (
             policies::run as fn(_, _) -> _,

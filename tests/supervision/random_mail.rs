@@ -1,4 +1,4 @@
-//! Random tests of mailboxes with thousands of seeds. The invariants and a reference model check each step.
+//! Tests mailboxes with thousands of random seeds. The invariants and a reference model check each step.
 //!
 //! `PANDO_SEED` sets the first seed, `PANDO_SEQUENCES` how many follow; a failing seed prints the line that repeats it.
 
@@ -28,7 +28,7 @@ fn run(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
 }
 
 #[test]
-fn mailboxes_match_the_model_under_faults_and_drain_after_them() {
+fn mailboxes_match_the_reference_model_under_faults_and_become_empty_after_the_faults_end() {
     let (first, count) = SEEDS.seeds();
     println!("seeds {first} to {}, {ACTIONS} actions each", first + count - 1);
     let half = |parity: u64| {

@@ -1,4 +1,4 @@
-//! Tests of the key `recover`, mostly with the defaults of edition 3.
+//! Tests the key `recover`, mostly with the defaults of edition 3.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ pub fn story() -> Vec<(Stamp, Command)> {
 }
 
 #[test]
-fn the_pause_doubles_up_to_its_cap_and_starts_over_after_a_run_has_lasted() {
+fn the_pause_between_tries_doubles_up_to_its_cap_and_resets_after_a_recovery() {
     for (root, failed, crashes) in [("", "/t/a", 6), (FRAGILE, "/t", 1)] {
         let mut world = running(&spec(root, &[("a", ""), ("db", "")]));
         for longest in [5, 10, 20, 40, 60, 60] {
@@ -105,7 +105,7 @@ fn the_nearest_recover_setting_applies_and_a_new_spec_changes_it_during_a_pause(
 }
 
 #[test]
-fn a_stop_ends_the_tries_and_a_restart_ends_the_downtime() {
+fn a_manual_stop_or_restart_of_a_failed_member_ends_its_automatic_recovery() {
     for (root, failed, crashes) in [("", "/t/a", 6), (FRAGILE, "/t", 1)] {
         let mut world = running(&spec(root, &[("a", "")]));
         for stopped in ["/t", failed] {
@@ -171,7 +171,7 @@ fn a_child_that_was_ended_on_purpose_stays_down_until_an_operator_restarts_the_t
 }
 
 #[test]
-fn the_restart_of_a_supervisor_during_a_try_runs_its_job_and_keeps_the_downtime_above() {
+fn restarting_a_supervisor_during_a_try_reruns_its_job_and_keeps_the_try_count_of_the_root() {
     let branch = "[[children]]\nid = 's'\nchildren = [{ id = 'job', command = ['j'], job = true }]";
     let mut world = running(&spec(&format!("{FRAGILE}\n{branch}"), &[("a", "")]));
     world.crash("/t/s/job", 0);
@@ -186,7 +186,7 @@ fn the_restart_of_a_supervisor_during_a_try_runs_its_job_and_keeps_the_downtime_
 }
 
 #[test]
-fn a_cron_schedule_resumes() {
+fn cron_jobs_run_again_after_their_failed_tree_has_recovered() {
     let cron = "cron = '* * * * *'";
     let everywhere = format!("{cron}\ncount = 'every_node'");
     let mut world = running(&spec(FRAGILE, &[("one", cron), ("all", &everywhere), ("a", "")]));
@@ -205,7 +205,7 @@ fn a_cron_schedule_resumes() {
 }
 
 #[test]
-fn a_crash_climbs_through_written_supervisors_and_their_restarts_in_a_try_repeat_no_job() {
+fn a_crash_escalates_through_nested_supervisors_and_their_restarts_in_a_try_repeat_no_job() {
     let leaves = "[{ id = 'job', command = ['j'], job = true }, { id = 'a', command = ['a'] }]";
     let inner = format!("[{{ id = 'in', intensity.max_restarts = 0, children = {leaves} }}]");
     let mut world = running(&spec(
@@ -240,7 +240,7 @@ fn a_halted_update_stays_halted_and_each_worker_recovers_in_its_own_version() {
 }
 
 #[test]
-fn the_tries_of_a_worker_let_no_rolling_restart_stop_the_healthy_ones() {
+fn a_rolling_restart_stops_no_healthy_worker_while_another_worker_keeps_failing_its_tries() {
     let mut world = running(&spec("", &[("p", "count = 3")]));
     world.restart("/t/p");
     fail(&mut world, "/t/p/0", 6 * 4);
@@ -281,7 +281,7 @@ fn update_false_replaces_a_pool_at_once_even_below_an_update() {
 }
 
 #[test]
-fn the_switch_to_edition_3_restarts_only_a_child_that_stays() {
+fn the_switch_to_edition_3_restarts_only_children_with_place_stay() {
     let children = [
         ("db", "place.stay = true"),
         ("web", "count = 2\nready.notify = true"),

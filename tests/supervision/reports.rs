@@ -1,4 +1,4 @@
-//! Tests of what is derived from the state: reports for people, the desired runs for runners, and the next timer.
+//! Tests what is derived from the state: reports for people, the desired runs for runners, and the next timer.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn a_tree_is_whole_when_everything_that_should_run_is_ready() {
 }
 
 #[test]
-fn a_stopped_subtree_does_not_make_its_tree_incomplete() {
+fn a_tree_counts_as_whole_and_healthy_although_one_of_its_supervisors_is_stopped() {
     let mut world = world();
     world.stop("/t/pool");
     assert!(whole(&world, "/t"));
@@ -56,7 +56,7 @@ fn a_stopped_subtree_does_not_make_its_tree_incomplete() {
 }
 
 #[test]
-fn a_finished_subtree_does_not_make_its_tree_incomplete() {
+fn a_tree_counts_as_whole_although_one_of_its_supervisors_has_finished() {
     let mut world = World::new(&["n1"]);
     let done = process("x", |child, _| {
         child.restart = Restart::Transient;
@@ -253,7 +253,7 @@ fn a_supervisor_does_not_claim_to_keep_children_running_that_do_not_run() {
 }
 
 #[test]
-fn a_member_that_waits_to_be_stopped_is_not_explained_as_running_on() {
+fn explain_shows_that_a_member_waits_for_its_siblings_to_stop_first() {
     let children = || vec![permanent("a"), permanent("b"), permanent("c"), permanent("d")];
     let mut world = World::new(&["n1"]);
     world.apply(&tree("g", |root| root.strategy = Strategy::RestForOne, children()));
@@ -302,7 +302,7 @@ fn the_desired_state_of_a_session_lists_its_runs_to_keep_and_to_stop() {
 }
 
 #[test]
-fn a_restart_on_the_same_node_names_the_run_before_it_so_that_its_delay_counts_from_that_exit() {
+fn a_restart_on_the_same_node_tells_the_runner_to_count_the_backoff_from_the_previous_exit() {
     let mut world = world();
     let before = world.run("/t/a").expect("it runs").incarnation;
     world.crash("/t/a", 1);
@@ -335,7 +335,7 @@ fn a_tick_is_due_exactly_when_a_delay_ends() {
 }
 
 #[test]
-fn the_state_comes_back_equal_from_its_parts() {
+fn the_state_is_unchanged_after_it_is_split_into_snapshot_parts_and_rebuilt() {
     let mut world = world();
     world.crash_times("/t/a", 3);
     world.stop("/t/pool");

@@ -1,4 +1,4 @@
-//! Tests of the status and the kept result of a message, of cancelling it, and of notices about dead letters.
+//! Tests the status and the kept result of a message, cancelling it, and notices about dead letters.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tests of rolling updates, reverts and the kept specs.
+//! Tests rolling updates, reverts and the kept specs.
 
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Change, DifferenceKind, Settled};
@@ -94,7 +94,7 @@ fn each_worker_is_replaced_after_the_one_before_has_been_healthy_for_long_enough
 }
 
 #[test]
-fn diff_predicts_the_pace_and_a_policy_alone_restarts_nothing() {
+fn diff_shows_how_many_workers_an_update_replaces_at_once_and_changing_that_restarts_nothing() {
     let mut world = World::new(&["n1"]);
     world.apply(&web("a", 3, ""));
     let found = world.apply(&web("a", 3, "update.at_once = 2"));
@@ -180,7 +180,7 @@ fn stopping_the_worker_that_an_update_watches_does_not_stop_the_next_one() {
 }
 
 #[test]
-fn a_version_that_crashes_only_after_it_has_passed_halts_too() {
+fn an_update_halts_if_the_new_version_crashes_after_its_probation() {
     let mut world = World::new(&["n1"]);
     world.apply(&web("a", 6, HALT));
     world.apply(&web("b", 6, HALT));
@@ -222,7 +222,7 @@ fn a_wrong_liveness_check_reaches_only_the_first_worker() {
 }
 
 #[test]
-fn a_rule_that_escalates_does_not_let_a_new_version_stop_the_old_one() {
+fn on_exit_escalate_in_a_new_version_does_not_stop_the_workers_of_the_old_version() {
     let mut world = updating("update = {}\non_exit = [{ code = 1, do = 'escalate' }]");
     world.crash("/t/web/0", 1);
     assert_eq!(
@@ -232,7 +232,7 @@ fn a_rule_that_escalates_does_not_let_a_new_version_stop_the_old_one() {
 }
 
 #[test]
-fn a_revert_repairs_the_failed_worker_first_and_keeps_the_pace_although_the_old_spec_has_none() {
+fn a_revert_replaces_the_failed_worker_first_and_rolls_even_if_the_old_spec_has_no_key_update() {
     for keys in [HALT, REVERT] {
         let mut world = updating(keys);
         world.advance(ms(20_000));
@@ -294,7 +294,7 @@ fn a_new_place_moves_one_worker_at_a_time() {
 }
 
 #[test]
-fn the_children_of_a_supervisor_are_replaced_in_their_order_and_an_added_one_fails_alone() {
+fn an_update_replaces_children_in_spec_order_and_a_failing_added_child_stops_no_sibling() {
     let spec = |children: &[(&str, &str)]| written("name = 't'\nupdate = {}", children);
     let mut world = World::new(&["n1"]);
     world.apply(&spec(&[("z", ""), ("a", "")]));

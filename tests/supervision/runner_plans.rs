@@ -1,4 +1,4 @@
-//! Tests of how a runner reconciles its actual runs with the desired ones.
+//! Tests how a runner reconciles its actual runs with the desired ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ fn a_run_that_the_desired_state_lacks_is_stopped_or_never_started() {
 }
 
 #[test]
-fn a_plan_carried_out_leaves_nothing_to_do() {
+fn a_runner_plans_no_action_if_its_runs_already_match_the_desired_state() {
     let local = BTreeMap::from([
         (Incarnation(1), (path("/t/a"), Local::Stopping)),
         (Incarnation(2), (path("/t/b"), Local::Waiting)),

@@ -1,4 +1,4 @@
-//! Tests of scheduled messages and cron schedules, under a leader whose wall clock the test sets.
+//! Tests scheduled messages and cron schedules, under a leader whose wall clock the test sets.
 
 use std::time::Duration;
 
@@ -167,7 +167,7 @@ pub fn story() -> Vec<(Stamp, Command)> {
 }
 
 #[test]
-fn a_scheduled_message_has_its_room_and_arrives_on_time_in_a_full_and_paused_mailbox() {
+fn a_scheduled_message_reserves_room_and_arrives_on_time_in_a_full_and_paused_mailbox() {
     let mut leader = Leader::with("max_messages = 2");
     assert_eq!(leader.send(named("later"), "09:00").unwrap().due, Some(time("09:00")));
     assert_eq!(leader.send(named("past"), "00:00").unwrap().due, None);
@@ -183,7 +183,7 @@ fn a_scheduled_message_has_its_room_and_arrives_on_time_in_a_full_and_paused_mai
 }
 
 #[test]
-fn an_id_is_taken_until_its_message_is_cancelled() {
+fn the_id_of_a_scheduled_message_cannot_be_reused_until_that_message_is_cancelled() {
     let mut leader = Leader::with("");
     leader.send(named("a"), "09:00").unwrap();
     leader.change(Change::PurgeWaiting(path("/t/w"))).unwrap();
@@ -265,7 +265,7 @@ fn each_time_fires_once_under_leaders_with_different_clocks() {
 }
 
 #[test]
-fn a_clock_that_was_far_ahead_does_not_silence_a_schedule() {
+fn a_schedule_keeps_firing_after_a_wall_clock_that_was_far_ahead_is_corrected() {
     let mut leader = Leader::with("schedule = { cron = '0 * * * *', missed = 'skip' }");
     leader.visit("20:30 00:40 01:00");
     assert_eq!((leader.queue(), leader.disturbances()), ("01:00".into(), 2));

@@ -1,4 +1,4 @@
-//! Tests that the parts of a snapshot fit into their sections, even if the state is at its bounds.
+//! Tests that each part of a snapshot fits into its size limit, even if the state has its maximal size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -282,7 +282,7 @@ fn full() -> Cluster {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn no_part_of_a_state_at_its_bounds_outgrows_a_section() {
+fn each_snapshot_part_of_a_state_of_maximal_size_fits_into_one_snapshot_section() {
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     for part in parts(&full()) {
         let bytes = encode::<SECTION_LIMIT>(&part).unwrap_or_else(|error| panic!("{}: {error}", name_of(&part)));
@@ -296,7 +296,7 @@ fn no_part_of_a_state_at_its_bounds_outgrows_a_section() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn a_state_at_its_bounds_comes_back_from_its_parts() {
+fn a_state_of_maximal_size_is_unchanged_after_its_snapshot_is_encoded_and_decoded() {
     let full = full();
     let back = from_parts(
         parts(&full).map(|part| decode::<Part, SECTION_LIMIT>(&encode::<SECTION_LIMIT>(&part).unwrap()).unwrap()),

@@ -1,4 +1,4 @@
-//! Tests of applying, changing and deleting the spec of a tree.
+//! Tests applying, changing and deleting the spec of a tree.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -272,7 +272,7 @@ fn a_changed_spec_starts_a_finished_child_again() {
 }
 
 #[test]
-fn a_held_child_stays_down_when_its_spec_changes() {
+fn a_stopped_child_stays_stopped_when_its_spec_changes() {
     let mut world = World::new(&["n1"]);
     world.apply(&plain(vec![permanent("a")]));
     world.stop("/t/a");
@@ -331,7 +331,7 @@ fn a_bad_spec_is_refused_with_every_mistake_and_changes_nothing() {
 }
 
 #[test]
-fn a_dry_run_tells_the_difference_and_a_new_order_is_one() {
+fn a_dry_run_reports_a_new_order_of_children_as_a_difference() {
     let mut world = World::new(&["n1"]);
     world.apply(&plain(vec![permanent("a"), permanent("b")]));
     let turned = plain(vec![permanent("b"), permanent("a")]);
@@ -392,7 +392,7 @@ fn the_reply_to_an_apply_fits_into_a_frame_however_long_the_paths_are() {
 }
 
 #[test]
-fn equal_specs_stand_in_memory_once_also_after_a_restore_and_a_change() {
+fn children_with_equal_specs_share_one_copy_in_memory_also_after_a_restore_and_a_change() {
     let alike = |id: &str| process(id, |_, spec| spec.command.args.clear());
     let spec = |last: &str| tree("t", |_| {}, vec![alike("a"), alike("b"), alike(last)]);
     let mut world = World::new(&["n1"]);

@@ -1,4 +1,4 @@
-//! Tests of supervisors: significant children, escalation over levels, stopping in order, fresh budgets.
+//! Tests supervisors: significant children, escalation over levels, stopping in order, fresh budgets.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ fn any_significant_child_that_ends_for_good_ends_its_supervisor() {
 }
 
 #[test]
-fn all_significant_children_must_have_ended_where_the_supervisor_waits_for_all() {
+fn with_auto_shutdown_all_significant_a_supervisor_ends_only_after_all_those_children_have_ended() {
     let mut world = with_auto_shutdown(AutoShutdown::AllSignificant);
     world.crash("/t/c", 1);
     world.settle();
@@ -119,7 +119,7 @@ fn a_significant_child_that_ends_with_its_node_does_not_end_its_supervisor() {
 }
 
 #[test]
-fn the_last_significant_child_that_ends_by_itself_ends_its_supervisor_whatever_became_of_the_others() {
+fn with_all_significant_the_last_normal_exit_ends_the_supervisor_even_if_another_child_was_lost() {
     let mut world = World::new(&["n1", "n2"]);
     let children = vec![
         significant("b", Restart::Transient),

@@ -85,7 +85,7 @@ pub fn story() -> World {
 }
 
 #[test]
-fn the_last_trial_convicts_no_child_if_another_node_is_lost_just_after_it() {
+fn a_child_is_not_quarantined_if_another_node_is_lost_just_after_its_last_trial() {
     for (lease, apart, is_convicted) in [(2, 2, false), (2, 4, true), (20, 22, false), (20, 31, true)] {
         let mut world = world(3, permanent("a"), 0);
         world.command(Command::NoteLease(SECOND * lease));
@@ -103,7 +103,7 @@ fn the_last_trial_convicts_no_child_if_another_node_is_lost_just_after_it() {
 }
 
 #[test]
-fn a_quarantine_shows_its_evidence_and_a_start_forgets_it() {
+fn explain_shows_the_node_losses_behind_a_quarantine_and_pando_start_clears_them() {
     let mut world = story();
     assert_eq!(
         (quarantined(&world), world.count(EventKind::MemberQuarantined, A)),
@@ -129,7 +129,7 @@ fn a_quarantine_shows_its_evidence_and_a_start_forgets_it() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn only_the_killers_are_quarantined_although_others_die_with_them() {
+fn only_children_that_kill_their_nodes_are_quarantined_and_not_those_that_die_with_them() {
     for (nodes, fuse, killers) in [
         (2, 1, &[A][..]),
         (3, 2, &[A]),
@@ -158,7 +158,7 @@ fn a_group_on_one_node_is_tried_as_a_whole() {
 }
 
 #[test]
-fn five_kills_in_a_row_delay_nothing_and_are_forgotten_once_the_child_survives() {
+fn five_node_losses_in_a_row_do_not_delay_a_child_and_are_forgotten_after_a_long_run() {
     let mut world = world(3, permanent("a"), 0);
     for seconds in [5, 5, 5, 5, 5, 21, 5, 5, 5, 601, 601, 601, 601, 601, 601] {
         kill_its_node(&mut world, SECOND * seconds);
@@ -194,7 +194,7 @@ fn outages_of_several_nodes_convict_nobody_even_if_they_always_begin_under_one_c
 }
 
 #[test]
-fn a_child_that_is_sent_from_one_dead_node_to_the_next_is_no_suspect() {
+fn a_child_that_is_assigned_to_several_dead_nodes_in_a_row_is_not_suspected_of_killing_them() {
     let mut world = world(9, permanent("a"), 0);
     (0..8).for_each(|_| world.lose(&world.node_of(A).unwrap()));
     world.settle();

@@ -1,4 +1,4 @@
-//! Tests of children with `on_disconnect = "keep"` on a restarted node that cannot prove that its earlier processes are gone.
+//! Tests children with `on_disconnect = "keep"` on a restarted node that cannot prove that they have ended.
 
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::message::Change;
@@ -112,12 +112,12 @@ pub fn story() -> Vec<(Stamp, Command)> {
 }
 
 #[test]
-fn the_same_data_folder_restarts_a_staying_child_and_other_kept_children_need_an_operator() {
+fn a_node_that_restarts_in_the_same_data_folder_restarts_only_the_kept_children_with_place_stay() {
     story();
 }
 
 #[test]
-fn neither_the_same_folder_nor_an_operator_ends_a_run_before_its_lease() {
+fn a_kept_child_of_a_restarted_node_is_not_replaced_before_the_old_lease_has_expired() {
     let mut node = Restarted::new();
     node.report(Surroundings::SameFolder);
     assert!(node.load.attempt(node.removal()).is_err());
@@ -127,7 +127,7 @@ fn neither_the_same_folder_nor_an_operator_ends_a_run_before_its_lease() {
 }
 
 #[test]
-fn only_a_single_voter_can_end_runs_without_a_record_while_it_keeps_running() {
+fn node_remove_dead_works_on_a_running_node_only_if_it_is_the_only_voter() {
     // The only voter may have joined, and the founder of a cluster may have got company.
     for (role, has_second_voter) in [(NodeRole::Agent, false), (NodeRole::Voter, true)] {
         let mut node = Restarted::new();

@@ -1,4 +1,4 @@
-//! Tests of children with `on_disconnect = "keep"`, which are not replaced while their node is silent.
+//! Tests children with `on_disconnect = "keep"`, which are not replaced while their node is silent.
 
 use std::time::Duration;
 
@@ -144,7 +144,7 @@ fn a_kept_child_of_a_wiped_node_waits_for_an_operator_and_holds_no_lease() {
 }
 
 #[test]
-fn an_ending_while_silent_is_reported_and_charged_once_its_node_is_back() {
+fn the_exit_of_a_kept_child_on_a_silent_node_is_reported_and_charged_once_the_node_is_back() {
     let mut world = world();
     fall_silent(&mut world);
     let incarnation = world.run("/t/a").expect("it may run").incarnation;
@@ -279,7 +279,7 @@ fn a_runner_adopts_only_kept_runs_from_older_sessions_of_its_own_node() {
 }
 
 #[test]
-fn a_stop_is_written_down_while_unreachable_and_done_when_the_node_is_back() {
+fn stopping_an_unreachable_child_takes_effect_when_its_node_is_back() {
     let mut world = world();
     fall_silent(&mut world);
     world.stop("/t/a");
@@ -321,7 +321,7 @@ fn a_drain_moves_a_kept_child_once_its_node_is_back() {
 }
 
 #[test]
-fn removing_a_dead_node_ends_what_is_kept_and_is_refused_while_a_lease_may_run() {
+fn node_remove_dead_replaces_kept_children_and_is_refused_while_the_node_may_hold_a_lease() {
     let mut world = world();
     let up = remove(&mut world, true).unwrap_err();
     assert_eq!(up, "node n1 is up: stop its process first, and then remove n1");

@@ -1,4 +1,4 @@
-//! Tests of which children wait, restart, move or keep running if a running tree gets a new spec.
+//! Tests which children wait, restart, move or keep running if a running tree gets a new spec.
 
 use std::sync::Arc;
 
@@ -158,7 +158,7 @@ fn keys_that_the_process_does_not_see_take_effect_without_a_restart() {
 }
 
 #[test]
-fn a_stop_for_an_update_gets_the_longer_time_and_the_signal_of_the_old_command() {
+fn a_stop_for_an_update_uses_the_longer_grace_period_and_the_stop_signal_of_the_old_spec() {
     let (short, long) = (Shutdown::Grace(ms(1_000)), Shutdown::Grace(ms(30_000)));
     for (old, new, longer) in [
         (short, long, long),
@@ -199,7 +199,7 @@ fn a_new_place_moves_only_the_children_that_violate_it() {
 }
 
 #[test]
-fn a_process_becomes_a_pool_after_it_has_ended_and_stays_stopped_if_it_was() {
+fn a_process_that_a_spec_turns_into_a_pool_ends_first_and_a_stopped_member_stays_stopped() {
     let mut world = running(vec![permanent("w")]);
     begin(&mut world, vec![pool("w", 2, |_| {})]);
     world

@@ -1,4 +1,4 @@
-//! A small OpenTelemetry collector: takes OTLP over HTTP on a free port of 127.0.0.1 and keeps all spans.
+//! Implements a small OpenTelemetry collector that takes OTLP over HTTP on loopback and keeps all spans.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Tests of the traces that real nodes send to a collector. They need the feature `traces`, and so a second build of the node.
+//! Tests the traces that real nodes send to a collector.
+//! The tests need the feature `traces`, and so a second build of the node.
 
 #![cfg(feature = "traces")]
 
@@ -178,7 +179,7 @@ fn sending_of(collector: &Collector, trace: &str) -> Option<Span> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_collector_that_is_down_costs_nothing_but_its_traces_and_one_line() {
+async fn an_unreachable_trace_collector_does_not_disturb_the_cluster_and_each_node_logs_it_at_most_once() {
     let mut cluster = traced(&format!("http://{}", free_address("127.0.0.1"))).await;
     cluster.bring_up(&sleepers("name = 't'", &["a"])).await;
     let logs: Vec<PathBuf> = cluster.nodes().map(|node| node.log()).collect();

@@ -1,4 +1,4 @@
-//! The shell session of the walkthrough. It runs in the repository, with its own home folder and one `pando dev`.
+//! Runs the shell of the walkthrough in the repository, with its own home folder and one `pando dev`.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

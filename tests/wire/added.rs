@@ -1,4 +1,5 @@
-//! Golden bytes of the types of added fields. A new field gets one line here, unless a whole sample sets it.
+//! Defines the golden bytes of the types of added fields.
+//! A new field gets one line here, unless a whole sample sets it.
 
 use std::fmt::Debug;
 use std::sync::Arc;

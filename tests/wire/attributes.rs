@@ -1,5 +1,5 @@
-//! Tests that types which are sent or stored use no serde attribute that the codec cannot handle. The codec is positional, so it
-//! cannot read data that skips fields or must describe itself.
+//! Tests that types which are sent or stored use no serde attribute that the codec cannot handle.
+//! The codec is positional, so it cannot read data that skips fields or must describe itself.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -60,7 +60,7 @@ fn types_that_are_sent_or_kept_have_no_attribute_that_the_codec_cannot_carry() {
 }
 
 #[test]
-fn the_forbidden_attributes_would_be_found() {
+fn the_search_for_forbidden_serde_attributes_finds_each_kind() {
     for attribute in [
         "#[serde(default)]",
         "#[serde(rename = \"x\", skip_serializing_if = \"Option::is_none\")]",

@@ -1,4 +1,4 @@
-//! An allocator that counts the current and the peak memory of each thread.
+//! Counts the current and the peak memory of each thread, as an allocator.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

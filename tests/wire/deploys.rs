@@ -1,4 +1,4 @@
-//! Golden bytes of the fields for images from a registry, for good specs and for repairs.
+//! Defines the golden bytes of the fields for images from a registry, for good specs and for repairs.
 
 use std::time::Duration;
 

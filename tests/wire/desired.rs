@@ -1,4 +1,4 @@
-//! Tests that a runner which gets only changes reaches the same desired state as one that gets the whole state each time.
+//! Tests that a runner reaches the same desired state from incremental changes as from whole states.
 
 use std::collections::BTreeMap;
 use std::path::Path;

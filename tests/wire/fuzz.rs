@@ -1,5 +1,5 @@
-//! Runs the fuzz targets on their seeds, so that they keep working between two runs of `.ci/fuzz`. The other tests
-//! keep inputs that once failed.
+//! Runs the fuzz targets on their seeds, so that they keep working between two runs of `.ci/fuzz`.
+//! The other tests keep inputs that once failed.
 
 #[path = "../fuzz/targets/mod.rs"]
 mod targets;

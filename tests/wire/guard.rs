@@ -1,4 +1,4 @@
-//! The encoding of the messages between a node and its guard process must not change: `tests/fixtures/guard`.
+//! Tests that the messages between a node and its guard keep the encodings in `tests/fixtures/guard`.
 //!
 //! After an upgrade in place, the guard and the reapers of the old release keep running. Each sample names all its
 //! fields, and each variant needs a sample. So if this test asks for a change, first read "Stay compatible" in

@@ -1,4 +1,4 @@
-//! Golden bytes of the records, requests and events about the data that children with `place.stay` leave behind.
+//! Defines the golden bytes of the types about the data that children with `place.stay` leave behind.
 
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::disk::FolderUsage;

@@ -1,5 +1,5 @@
-//! Tests of the wire format. Sent and stored types keep their golden bytes. Decoding malformed bytes neither panics nor takes
-//! more memory than the class of the message allows.
+//! Tests the wire format. Sent and stored types keep their golden bytes.
+//! Decoding malformed bytes neither panics nor takes more memory than the class of the message allows.
 //!
 //! The seed of a hostile run is printed; `PANDO_SEED=<number>` repeats it.
 
@@ -90,7 +90,7 @@ fn batches_and_outcomes_survive_hostile_bytes() {
 }
 
 #[test]
-fn vectors_of_the_smallest_elements_take_no_more_memory_than_their_class_allows() {
+fn decoding_vectors_of_the_smallest_elements_stays_within_the_memory_limit_of_the_message_type() {
     println!(
         "{:>28}  {:>8}  {:>12}  {:>6}  ",
         "full frame of", "bytes", "peak", "times"
@@ -166,7 +166,7 @@ where
 }
 
 #[test]
-fn maps_of_the_smallest_entries_take_no_more_memory_than_their_class_allows() {
+fn decoding_maps_of_the_smallest_entries_stays_within_the_memory_limit_of_the_message_type() {
     for count in [1_000, 50_000, 200_000, 280_000, 400_000] {
         let body = encode::<FRAME_LIMIT>(&samples::variables(count)).unwrap();
         let (tree, used) = peak_while(|| decode::<TreeSpec, FRAME_LIMIT>(&body).is_ok());

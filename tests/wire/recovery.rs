@@ -1,4 +1,4 @@
-//! Golden bytes of the key `recover`, and of the state and events of a recovery.
+//! Defines the golden bytes of the key `recover`, and of the state and events of a recovery.
 
 use std::sync::Arc;
 use std::time::Duration;

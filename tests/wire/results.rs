@@ -1,4 +1,4 @@
-//! Golden bytes of the requests and records for the status of messages, kept results, cancelling and notices.
+//! Defines the golden bytes of the types for the status of messages, kept results, cancelling and notices.
 
 use std::time::Duration;
 

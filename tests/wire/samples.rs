@@ -1,4 +1,4 @@
-//! Valid sample values of every type that is sent or stored, with each variant at least once.
+//! Builds valid samples of every type that is sent or stored, with each variant at least once.
 
 use pando_protocol::ids::{NodeName, Path};
 

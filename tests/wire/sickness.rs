@@ -1,4 +1,4 @@
-//! Golden bytes of the state with which the rules slow, restart and judge failing workers.
+//! Defines the golden bytes of the state with which the rules slow, restart and judge failing workers.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Agents with simulated children, so that a benchmark measures the cluster and not the kernel.
+//! Runs agents with simulated children, so that a benchmark measures the cluster and not the kernel.
 //!
 //! Each agent has the real runner, and its own certificate, IP address, connections and session. It sends samples and
 //! answers the voters as a real agent does. It has no guard.

@@ -1,4 +1,4 @@
-//! Measures how often a child that always fails starts in its first three seconds, and how much that loads the machine.
+//! Measures the starts and the load that a child which always fails causes in its first three seconds.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Two workers get 300 messages that fail, 100 good ones, and 300 that fail. This measures the time until the good ones
-//! are done.
+//! Measures how long two workers need for 100 good messages that are queued among failing ones.
+//! 300 failing messages come before the good ones, and 300 after them.
 
 use std::time::Instant;
 

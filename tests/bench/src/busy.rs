@@ -1,4 +1,4 @@
-//! A machine that has too much to do: every core is kept busy by others, and no node may be taken for dead.
+//! Checks that no node counts as dead while other processes keep every core busy.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Durable commands: each client sends one, waits until a majority has it on disk, and sends the next.
+//! Measures durable writes: each client sends a command, waits until it is committed, and sends the next.
 //!
 //! A command puts a message of 100 B into a mailbox, as a command of etcd puts a value of 100 B under a key. Both talk to the leader, over as
 //! many connections.

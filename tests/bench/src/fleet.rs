@@ -1,4 +1,4 @@
-//! A large cluster: three real voters, and many [`Agents`] with twenty children each.
+//! Starts a large cluster of three real voters and many [`Agents`] with twenty children each.
 //!
 //! At the end, first the agents and then the voters hang for longer than the lease. `fleet-grants` and `fleet-recovery`
 //! show the slower recovery.

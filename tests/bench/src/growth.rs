@@ -1,4 +1,4 @@
-//! How time grows with size: each row is the time for ten times the size, divided by the time for the size.
+//! Measures how much longer each operation takes in a cluster of ten times the size.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Measures the cost of keys and their state. The worker replaces the state of a key with each payload, which has 100 bytes.
+//! Measures the cost of keys and their state.
+//! The worker replaces the state of a key with each payload, which has 100 bytes.
 //!
 //! Keys cost more than plain messages, because the state is a persistent structure that readers share. Plain messages
 //! change only the ends of their maps. Keys are scattered, so nearly each change copies a leaf on each voter.

@@ -1,5 +1,5 @@
-//! Measures a kill of the leader during steady sending and handling: the gap in confirmations, the gap in handling, and
-//! whether any message is lost or counted again.
+//! Measures how a kill of the leader interrupts the steady sending and handling of messages.
+//! It reports the gaps in confirmations and in handling, and whether any message is lost or counted again.
 
 use std::collections::BTreeSet;
 use std::fs;

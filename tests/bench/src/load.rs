@@ -1,4 +1,4 @@
-//! A cluster with a mailbox, and the load on it.
+//! Starts a cluster with a mailbox, and generates the load on it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

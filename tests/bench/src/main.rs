@@ -1,4 +1,4 @@
-//! The benchmark: what Pando does beside what its peers do, on the same machine and in the same run.
+//! Benchmarks Pando and comparable systems, its peers, on the same machine and in the same run.
 //! Run it with `cargo run --release -p pando-bench [ROW…]`.
 //!
 //! ```text

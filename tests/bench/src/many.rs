@@ -1,4 +1,4 @@
-//! Measures ten thousand children: their memory in a voter, how fast their starts are committed, and how fast they are read.
+//! Measures 10,000 children: their memory in a voter, and how fast their starts are committed and they are read.
 //!
 //! Three [`Agents`] play them.
 

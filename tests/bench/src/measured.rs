@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_misses_the_goal_whatever_the_measured_value_is() {
+    fn a_benchmark_run_with_a_correctness_fault_misses_its_goal_whatever_its_value_is() {
         let mut results = Results::new(vec![Row::Aborting], 1);
         let faults = vec!["3 innocents charged".to_owned()];
         let mut measured = Measured {
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn some_goals_judge_the_largest_value_too() {
+    fn some_benchmark_goals_limit_each_value_and_not_only_the_median() {
         let verdict = |row: Row, values: &[f64]| {
             let mut results = Results::new(vec![row], 1);
             let measured = Measured {

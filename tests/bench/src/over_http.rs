@@ -1,4 +1,5 @@
-//! Messages over HTTP, compared with `pando send --lines`. Both clients are programs that read files and ask the leader.
+//! Compares sending messages over HTTP with `pando send --lines`.
+//! Both clients are programs that read files and ask the leader.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Everything at once: short jobs, waiting children, readers, messages, snapshots and busy cores.
+//! Measures a cluster under short jobs, waiting children, readers, messages, snapshots and busy cores at once.
 //!
 //! Each node and each client has its own session, as under systemd. A process that shares a session with the busy loops
 //! gets less processor time.

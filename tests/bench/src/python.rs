@@ -1,4 +1,5 @@
-//! Messages that the Python library sends and handles. Its programs are in `tests/bench/peers/python`, beside those of its peers.
+//! Measures how fast the Python library sends and handles messages.
+//! Its programs are in `tests/bench/peers/python`, beside those of its peers.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The rows of the benchmark, each with its measurement, unit, peers and goal.
+//! Defines the rows of the benchmark table, each with its measurement, unit, compared systems and goal.
 
 use clap::ValueEnum;
 

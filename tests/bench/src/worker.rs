@@ -1,4 +1,4 @@
-//! The worker of every row: this program, started by a node.
+//! Implements the worker of all benchmarks, which is this program, started by a node.
 //!
 //! | payload | what it does |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! Tests of who may use the HTTP API, and on which ports.
+//! Tests who may use the HTTP API, and on which ports.
 
 use std::fs;
 use std::path::Path;
@@ -242,7 +242,7 @@ async fn a_token_with_a_path_lists_only_the_jobs_below_it() {
 }
 
 #[tokio::test]
-async fn a_token_with_a_path_cannot_revert_to_more_rights() {
+async fn a_token_limited_to_a_path_cannot_revert_to_a_spec_that_has_rights_outside_that_path() {
     let Some((mut cluster, admin)) = start(one_voter()).await else {
         return;
     };

@@ -40,7 +40,7 @@ async fn a_route_without_a_body_refuses_one_with_content() {
 }
 
 #[tokio::test]
-async fn switches_and_slashes_may_be_written_loosely() {
+async fn urls_may_have_extra_slashes_and_several_spellings_of_true_and_false() {
     let Some((_cluster, curl)) = start(one_voter()).await else {
         return;
     };
@@ -63,7 +63,7 @@ async fn switches_and_slashes_may_be_written_loosely() {
 }
 
 #[tokio::test]
-async fn a_limited_token_gets_the_rows_that_it_may_see() {
+async fn a_token_limited_to_a_path_gets_only_the_rows_that_it_may_see() {
     let Some((mut cluster, _)) = start(one_voter()).await else {
         return;
     };

@@ -1,4 +1,4 @@
-//! Tests of keys and state in the API and on the dashboard.
+//! Tests keys and state in the API and on the dashboard.
 
 use pando_tests::cluster::Cluster;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! Tests of results, cancelling and last errors in the API and on the dashboard.
+//! Tests results, cancelling and last errors in the API and on the dashboard.
 
 use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::wait::wait_until_blocking;

@@ -1,4 +1,4 @@
-//! Tests of event streams and waits over HTTP, also while nodes fail.
+//! Tests event streams and waits over HTTP, also while nodes fail.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{one_voter, start};
 
 #[tokio::test]
-async fn a_wait_ends_only_for_its_path_and_lost_events_are_reported() {
+async fn a_long_poll_for_events_returns_only_for_its_path_and_dropped_events_are_reported() {
     let Some((mut cluster, curl)) = start(one_voter()).await else {
         return;
     };

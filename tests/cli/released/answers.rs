@@ -1,4 +1,4 @@
-//! Test helper that queries a stored state or a running cluster, and returns JSON as the command line prints it.
+//! Queries a stored state or a running cluster, and returns JSON as the command line prints it.
 
 use pando_node_api::handlers::reports;
 use pando_protocol::client::Client;

@@ -1,4 +1,4 @@
-//! Test helper that unpacks and reads the data archives of earlier releases in `tests/fixtures/released/`.
+//! Unpacks and reads the data archives of earlier releases in `tests/fixtures/released/`.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Test helper that runs `pando dev` on the data folder or the backup of an earlier release.
+//! Runs `pando dev` on the data folder or the backup of an earlier release.
 //!
 //! The data names fixed ports, so a test needs its own network.
 

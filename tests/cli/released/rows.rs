@@ -1,4 +1,4 @@
-//! Test helpers that read JSON values, and compare them with recorded ones.
+//! Reads JSON values, and compares them with those that a release recorded.
 
 use pando_protocol::ids::Path;
 use pando_tests::cluster::path;

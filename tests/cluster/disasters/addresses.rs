@@ -1,4 +1,4 @@
-//! Tests of clusters whose machines get new addresses. Correcting the flags must be enough.
+//! Tests clusters whose machines get new addresses. Correcting the flags must be enough.
 
 use pando_tests::cluster::{Cluster, Options, SOON, free_address, sleepers};
 

@@ -1,4 +1,4 @@
-//! Tests of old copies of data folders, and a recovered cluster that meets the one which it has replaced.
+//! Tests old copies of data folders, and a recovered cluster that meets the one which it has replaced.
 
 use std::fs;
 use std::path::Path;
@@ -29,7 +29,7 @@ fn skip_numbers(data: &Path) -> (Option<i32>, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn incarnations_keep_growing_if_the_numbers_are_skipped_after_a_restore_of_the_folders() {
+async fn skipping_numbers_in_an_old_copy_of_a_data_folder_keeps_incarnation_numbers_growing() {
     let mut cluster = cluster_of(1, 0).await;
     cluster.bring_up(&sleepers("name = 't'", &["a"])).await;
     let (data, saved) = (cluster.node("n1").data(), cluster.folder().join("saved"));
@@ -55,7 +55,7 @@ async fn incarnations_keep_growing_if_the_numbers_are_skipped_after_a_restore_of
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_recovered_cluster_does_not_yield_to_the_one_that_it_has_replaced() {
+async fn a_restored_cluster_keeps_running_when_it_meets_the_cluster_that_it_has_replaced() {
     let mut cluster = cluster_of(3, 0).await;
     cluster.bring_up(&sleepers("name = 't'", &["a"])).await;
     wait_for_voters(&cluster, &VOTERS);

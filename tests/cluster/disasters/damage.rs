@@ -1,4 +1,4 @@
-//! Tests of voters whose files are damaged, while they are stopped or while they run.
+//! Tests voters whose files are damaged, while they are stopped or while they run.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -233,7 +233,7 @@ async fn the_only_voter_repairs_its_files_from_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_only_voter_starts_despite_covered_damage_and_saves_what_precedes_other_damage() {
+async fn the_only_voter_starts_if_a_snapshot_covers_its_log_damage_and_else_can_back_up_the_intact_part() {
     let mut cluster = with_mailbox(1).await;
     let data = cluster.node("n1").data();
     send(&cluster, 4, LARGE).await;

@@ -16,13 +16,13 @@ const REFUSED: &str = "refused a node of another cluster";
 const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_founder_stops_its_second_cluster_when_the_first_one_returns() {
+async fn a_wiped_first_voter_stops_the_new_cluster_that_it_created_when_the_original_cluster_returns() {
     the_second_cluster_stops(Vec::new()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes much processor time; `.ci/long` runs it"]
-async fn the_second_cluster_stops_although_its_clock_makes_it_look_older() {
+async fn the_duplicate_cluster_of_a_wiped_voter_stops_even_if_its_clock_makes_it_look_older() {
     let folders = fs::read_dir("/usr/lib").unwrap().flatten().map(|folder| folder.path());
     let Some(library) = folders
         .map(|folder| folder.join("faketime/libfaketimeMT.so.1"))
@@ -118,7 +118,7 @@ async fn a_voter_with_the_folder_of_a_replaced_cluster_is_refused_and_says_why()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_from_before_cluster_ids_is_refused_too() {
+async fn the_data_folder_of_a_replaced_cluster_is_refused_even_if_it_has_no_cluster_id() {
     an_old_folder_is_refused(older_cluster(0).await).await;
 }
 

@@ -1,4 +1,4 @@
-//! Tests of recovering a cluster from one surviving voter, by the procedure in `docs/backups.md`.
+//! Tests recovering a cluster from one surviving voter, by the procedure in `docs/backups.md`.
 
 use std::collections::BTreeMap;
 use std::fs;

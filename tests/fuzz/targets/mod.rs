@@ -1,4 +1,4 @@
-//! The fuzz targets. Bad input must give an error, and never a panic, a hang or a huge allocation.
+//! Lists the fuzz targets. Bad input must give an error, and never a panic, a hang or a huge allocation.
 //!
 //! `.ci/fuzz` runs them under libFuzzer. The test program `wire` includes this module too, and runs them on their seeds.
 

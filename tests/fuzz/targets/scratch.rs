@@ -1,4 +1,4 @@
-//! A temporary folder in which one archive is unpacked, and which shows whether anything around it has changed.
+//! Provides a temporary folder for unpacking one archive, and detects changes outside that folder.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};

@@ -1,4 +1,4 @@
-//! Finds rules that forget their follow-up work: once the rules are at rest, a review of everything must change nothing.
+//! Finds rules that forget follow-up work: once the rules are at rest, a review of everything must change nothing.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A simulation of mailboxes: many fake runners and workers in one process, virtual time, and seeds.
+//! Simulates mailboxes with many fake runners and workers in one process, on virtual time and from a seed.
 //!
 //! ```text
 //!   sim ── commands ──► apply ──► invariants

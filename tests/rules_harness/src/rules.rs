@@ -1,4 +1,4 @@
-//! Fixtures for the tests of the rules: fake runners, virtual time, and reference models that check each step.
+//! Provides the tests of the rules with fake runners, virtual time, and reference models that check each step.
 //!
 //! ```text
 //!   World (stories) ─────┐

@@ -1,4 +1,4 @@
-//! The upgrade of a simulated node in place. Its guard lives on, and its descriptors stay open.
+//! Simulates the upgrade of a node in place. Its guard lives on, and its descriptors stay open.
 
 use std::os::fd::AsRawFd;
 

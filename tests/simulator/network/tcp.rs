@@ -1,4 +1,4 @@
-//! Simulated TCP. Bytes wait while a link is cut, and a closed end is noticed once the link works.
+//! Simulates TCP. Bytes wait while a link is cut, and a closed end is noticed once the link works.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

@@ -1,4 +1,4 @@
-//! Simulated UDP, with delay, loss, duplicates, reordering and a limited rate. Real QUIC runs on top of it.
+//! Simulates UDP, with delay, loss, duplicates, reordering and a limited rate. Real QUIC runs on top of it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::Hash;

@@ -1,4 +1,4 @@
-//! Scenarios of elections, replication and the replacement of voters. Seed 2 has three voters, and n1 leads.
+//! Simulates elections, replication and the replacement of voters. Seed 2 has three voters, and n1 leads.
 
 use crate::{assert_in_order, simulate};
 
@@ -43,7 +43,7 @@ fn a_leader_that_is_only_silent_is_left_to_the_election_timeout() {
 }
 
 #[test]
-fn followers_whose_disks_hang_confirm_their_leader_and_commit_nothing() {
+fn followers_whose_disks_hang_keep_their_leader_in_office_but_commit_nothing() {
     let trace = simulate("--seeds 2 --seconds 4 --faults 0+3900:freeze:n2 0+3900:freeze:n3");
     assert_in_order(
         &trace,
@@ -81,7 +81,7 @@ fn a_new_leader_does_not_send_a_large_entry_to_followers_that_have_it() {
 }
 
 #[test]
-fn a_vote_that_hung_on_the_disk_for_long_does_not_delay_the_next_election_for_as_long() {
+fn a_vote_that_was_slow_to_reach_the_disk_does_not_lengthen_the_next_election_timeout() {
     let faults = "1515+18378:full-disk:all 6281+5325:suspend:leader 13059+3432:suspend:n3";
     let trace = simulate(&format!("--seeds 770186 --faults {faults}"));
     assert_in_order(&trace, &["no leader is known", "this node leads"]);

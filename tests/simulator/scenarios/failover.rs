@@ -1,4 +1,4 @@
-//! Scenarios of failover that must always be tested, or that need stricter checks than the random schedules have.
+//! Simulates failovers that must always be tested, or that need stricter checks than the random schedules have.
 //!
 //! Seed 2 has three voters and the agent n4. Seed 6 has a small log too, and seed 8 has five voters.
 

@@ -1,4 +1,4 @@
-//! Scenarios with nodes that are partly broken, under the checks of varied runs.
+//! Simulates nodes that are partly broken, such as by a hanging disk or guard, under the checks of varied runs.
 //!
 //! Seed 3 has three voters and the agent n4. The pool with `"continue"` runs on n3 and n4, and takes 4 s to start.
 
@@ -17,7 +17,7 @@ fn an_agent_answers_quickly_although_the_first_voter_is_dead_or_cut_off_from_the
 }
 
 #[test]
-fn a_leader_whose_disk_hangs_across_an_election_relays_requests_and_reports_no_old_troubles() {
+fn a_leader_whose_disk_hangs_across_an_election_forwards_requests_and_reports_no_stale_problems() {
     let trace = with_faults("0+1:transfer:n1 300+7000:freeze:n1 600+900:isolate:n1");
     assert_in_order(
         &trace,
@@ -52,7 +52,7 @@ fn a_leader_whose_disk_hangs_steps_down_only_if_the_other_voters_can_commit() {
 }
 
 #[test]
-fn a_stalled_leader_counts_on_a_voter_with_a_slow_disk_or_without_a_session() {
+fn a_stalled_leader_steps_down_even_if_another_voter_has_a_slow_disk_or_no_session() {
     for fault in ["0+9000:slow-disk:n2:120", "300+1500:kill:n3"] {
         let faults = format!("0+1:transfer:n1 {fault} 1200+7800:freeze:n1 1300+7700:cut:n1:3");
         let trace = simulate(&format!("--parts kept --seeds 3 --seconds 1 --faults {faults}"));
@@ -61,7 +61,7 @@ fn a_stalled_leader_counts_on_a_voter_with_a_slow_disk_or_without_a_session() {
 }
 
 #[test]
-fn a_copy_that_serves_goes_on_if_its_node_returns_before_the_replacement_is_ready() {
+fn a_cut_off_copy_keeps_serving_if_its_node_returns_before_the_replacement_is_ready() {
     let trace = with_faults("0+1:transfer:n1 300+3000:isolate:n3 300+3000:isolate:n4");
     assert_in_order(
         &trace,
@@ -74,7 +74,7 @@ fn a_copy_that_serves_goes_on_if_its_node_returns_before_the_replacement_is_read
 }
 
 #[test]
-fn a_late_guard_costs_only_the_children_that_need_fencing() {
+fn if_its_guard_hangs_a_node_kills_only_the_children_that_need_fencing() {
     let trace = with_faults("0+1:transfer:n1 300+4000:pause-guard:n3");
     assert_in_order(
         &trace,
@@ -92,7 +92,7 @@ fn a_late_guard_costs_only_the_children_that_need_fencing() {
 }
 
 #[test]
-fn a_node_kills_a_child_with_stop_after_in_the_place_of_its_guard() {
+fn a_node_enforces_stop_after_itself_if_its_guard_hangs() {
     let faults = "0+7000:pause-guard:n1 0+7000:pause-guard:n2 0+7000:pause-guard:n3 0+7000:pause-guard:n4";
     let trace = simulate(&format!("--parts patient --seeds 3 --seconds 1 --faults {faults}"));
     assert_in_order(
@@ -133,7 +133,7 @@ fn the_cluster_recovers_without_a_node_whose_fault_never_heals() {
 }
 
 #[test]
-fn incarnations_grow_after_a_restore_and_a_twin_stops() {
+fn incarnation_numbers_grow_after_a_restore_and_a_duplicate_cluster_stops() {
     for disaster in ["restore", "rollback", "twin"] {
         let trace = simulate(&format!(
             "--parts {disaster},every-node --seeds 3 --seconds 1 --faults 0+100:kill:n4"

@@ -1,4 +1,4 @@
-//! Scenarios of upgrades in place.
+//! Simulates upgrades in place.
 
 use super::{assert_in_order, simulate};
 
@@ -18,7 +18,7 @@ fn a_slow_handover_keeps_the_session_and_its_children_although_the_leader_dies()
 }
 
 #[test]
-fn the_children_of_a_node_that_dies_between_its_programs_start_again_at_once() {
+fn the_children_of_a_node_that_dies_during_a_handover_start_again_at_once() {
     let trace = simulate("--seeds 2 --seconds 1 --faults 0+1:handover:n2:5000 1500+500:kill:n2");
     assert_in_order(
         &trace,
@@ -41,7 +41,7 @@ fn the_guard_fences_a_new_program_that_hangs() {
 }
 
 #[test]
-fn a_node_that_cannot_extend_its_lease_keeps_its_program() {
+fn a_node_cancels_its_handover_if_it_cannot_extend_its_lease() {
     let trace = simulate("--seeds 2 --seconds 3 --faults 0+3000:isolate:n4 1+1:handover:n4:1");
     assert_in_order(&trace, &["the handover is cancelled", "all is well"]);
     assert!(!trace.contains("replaces its program"), "{trace}");

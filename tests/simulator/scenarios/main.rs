@@ -1,4 +1,5 @@
-//! Tests of whole clusters in the simulator, with faults that random schedules rarely draw. `tests/mission` has a few more.
+//! Tests whole clusters in the simulator, with faults that random schedules rarely draw.
+//! `tests/mission` has a few more.
 
 mod consensus;
 mod failover;
@@ -26,7 +27,7 @@ fn a_large_message_on_thin_links_does_not_stop_the_cluster() {
 }
 
 #[test]
-fn a_node_that_has_slept_kills_its_children_although_its_guard_hangs() {
+fn a_node_kills_its_children_after_a_machine_suspend_although_its_guard_hangs() {
     // The first node wakes up just before the end of its lease, and the second one long after it.
     for arguments in [
         "--seeds 1057 --seconds 8 --faults 1440+4997:pause-guard:n1 2339+1926:suspend:leader",
@@ -40,7 +41,7 @@ fn a_node_that_has_slept_kills_its_children_although_its_guard_hangs() {
 }
 
 #[test]
-fn a_node_keeps_a_guard_whose_late_answers_have_arrived() {
+fn a_node_does_not_kill_a_paused_guard_that_answers_just_in_time() {
     // The guard of n4 continues just before its node would look at it again.
     let trace = simulate(
         "--seeds 300471 --seconds 3 --faults 1109+1891:pause-guard:leader 1216+1784:suspend:n2 1898+1066:pause-guard:n4",
@@ -49,7 +50,7 @@ fn a_node_keeps_a_guard_whose_late_answers_have_arrived() {
 }
 
 #[test]
-fn a_node_that_has_slept_keeps_a_guard_that_works() {
+fn a_node_does_not_report_its_guard_as_late_after_a_machine_suspend() {
     let trace = simulate("--seeds 2 --seconds 1 --faults 100+3000:suspend:n1");
     assert_in_order(
         &trace,
@@ -63,7 +64,7 @@ fn a_node_that_has_slept_keeps_a_guard_that_works() {
 }
 
 #[test]
-fn an_uncharged_crash_at_the_switch_from_the_old_mail_rules_costs_no_attempt() {
+fn an_uncharged_crash_during_the_upgrade_from_rules_version_6_costs_the_message_no_attempt() {
     // Each voter knows the newest rules after its restart. A message has two attempts.
     let faults = "1721+1:kill-guard:n3 1792+233:kill-guard:n2 2369+67:transfer:n2 7800+1:kill-guard:n1";
     let trace = simulate(&format!("--seeds 1022 --seconds 8 --faults {faults}"));
@@ -98,7 +99,7 @@ fn the_simulator_reports_a_needlessly_killed_child_even_at_the_start_or_in_a_lon
 }
 
 #[test]
-fn a_fault_begins_at_its_event_and_on_the_node_of_that_event() {
+fn a_simulated_fault_with_a_trigger_begins_at_the_triggering_event_and_on_its_node() {
     let trace = simulate("--seeds 2 --seconds 1 --faults 0+1:transfer:n3 0@elected,5+100:kill:there");
     let time_of = |text: &str| -> u64 {
         let line = trace.lines().find(|line| line.contains(text) && line.contains("n3"));
@@ -108,7 +109,7 @@ fn a_fault_begins_at_its_event_and_on_the_node_of_that_event() {
 }
 
 #[test]
-fn a_fault_that_cannot_be_played_is_refused() {
+fn the_simulator_refuses_a_fault_that_it_cannot_inject() {
     for (fault, why) in [
         ("0+1:kill:n9", "use n1 to n4"),
         ("0+1:cut:n1:5", "use n1 to n4"),

@@ -1,4 +1,4 @@
-//! Scenarios in which drains, updates, restarts and moves overlap with each other and with node losses.
+//! Simulates cases in which drains, updates, restarts and moves overlap with each other and with node losses.
 
 use super::{assert_in_order, simulate};
 

@@ -1,4 +1,4 @@
-//! Scenarios with leaders whose log keeps stalling. Seed 2 has three voters.
+//! Simulates leaders whose log keeps stalling. Seed 2 has three voters.
 
 use crate::{assert_in_order, simulate};
 

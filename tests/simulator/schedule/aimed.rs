@@ -1,4 +1,4 @@
-//! Draws the faults that the ordinary ones do not cover: a few long ones, and those that begin at an event.
+//! Draws the special faults of a simulation: a few long ones, and those that an event triggers.
 
 use super::FaultKind::*;
 use super::{Fault, SMALL_LOG_BYTES, Setup, Target};

@@ -1,4 +1,4 @@
-//! The data of a child with `place.stay`. Each run checks what the earlier ones have stored, and adds to it.
+//! Simulates the data of a child with `place.stay`. Each run checks what the earlier ones stored, and adds to it.
 
 use std::fs::{self, File};
 use std::io;

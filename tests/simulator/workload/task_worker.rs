@@ -1,4 +1,4 @@
-//! A simulated worker that uses every result of the worker protocol. The id of a message begins with its kind.
+//! Simulates a worker that uses every result of the worker protocol. The id of a message begins with its kind.
 
 use std::collections::VecDeque;
 

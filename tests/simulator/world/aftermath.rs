@@ -1,4 +1,4 @@
-//! The last checks of a run, after the basic trees have recovered: the workload must finish, and the problems must end.
+//! Checks at the end of a simulation that the workload finishes and that all problems end.
 
 use super::World;
 use super::recovery::RECOVERY_MS;

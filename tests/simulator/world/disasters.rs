@@ -1,4 +1,5 @@
-//! The disasters with which a run may end. They lose or repeat history, so most checks end before them.
+//! Simulates the disasters, such as a restore, with which a run may end.
+//! They lose or repeat history, so most checks end before them.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Waits until a cluster is well. A machine whose fault never heals is *broken*, and the cluster must do without it.
+//! Waits until a simulated cluster has recovered from its faults.
+//! A machine whose fault never heals is *broken*, and the cluster must do without it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

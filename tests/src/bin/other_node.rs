@@ -1,4 +1,4 @@
-//! Another build of the current node, for tests of upgrades. With the feature `traces`, it can send traces.
+//! Builds the current node a second time, for tests of upgrades. With the feature `traces`, it can send traces.
 
 use std::process::ExitCode;
 

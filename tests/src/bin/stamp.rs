@@ -1,5 +1,6 @@
-//! A child that records when it starts and exits. `stamp FILE MILLISECONDS` first appends `start NANOSECONDS` to FILE, waits
-//! that long, appends `exit NANOSECONDS`, and ends with exit code 1. It uses the monotonic clock.
+//! Implements a test child that records when it starts and exits, on the monotonic clock.
+//! `stamp FILE MILLISECONDS` first appends `start NANOSECONDS` to FILE, waits that long, appends `exit NANOSECONDS`,
+//! and ends with exit code 1.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-//! An external store with fencing tokens. It refuses a write whose incarnation is lower than the highest that it has seen.
+//! Implements an external store that refuses a write whose incarnation is lower than the highest it has seen.
 //!
 //! `store ADDRESS FILE`: listens, writes its address to FILE, and answers each line with `ok` or `refused: …`. Each answer stands in
 //! FILE.log too, as `INCARNATION ANSWER`, in the order in which they were given.

@@ -1,4 +1,4 @@
-//! A child that keeps recording its incarnation and the time, so that a test knows when it was alive.
+//! Implements a child that keeps recording its incarnation and the time, so that a test knows when it was alive.
 //!
 //! `witness FILE [--helper] [--store HOST:PORT] [--as ROLE] [--stop-takes MS]`: appends `incarnation role milliseconds` to FILE every 20 ms.
 //! With `--helper` it starts a helper in a session of its own, which does the same. With `--store` it writes its incarnation to

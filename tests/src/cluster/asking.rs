@@ -1,4 +1,4 @@
-//! Helpers that query and change a test cluster, and wait for its states.
+//! Queries and changes a test cluster, and waits for its states.
 
 use pando_protocol::client::ClientError;
 use pando_protocol::message::{Call, Change, Changed, Found, Freshness, Item, Query, Reply, Settled};

@@ -1,4 +1,4 @@
-//! Specs in TOML whose children sleep until they are stopped. Most tests run these.
+//! Builds specs in TOML whose children sleep until they are stopped. Most tests run these.
 
 /// A tree with these children. `head` is what the spec says of the tree: `name = 't'`, and what else it needs.
 pub fn sleepers(head: &str, ids: &[&str]) -> String {

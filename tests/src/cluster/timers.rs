@@ -1,4 +1,4 @@
-//! The leases and election timeouts of the nodes of a test.
+//! Sets the leases and election timeouts of the nodes of a test.
 
 use std::time::Duration;
 

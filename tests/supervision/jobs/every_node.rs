@@ -1,4 +1,4 @@
-//! Tests of a cron job with `count = "every_node"`.
+//! Tests a cron job with `count = "every_node"`.
 
 use super::*;
 
@@ -41,7 +41,7 @@ fn each_node_runs_the_job_at_each_time_however_its_last_run_ended() {
 }
 
 #[test]
-fn a_pause_also_holds_for_a_node_that_joins() {
+fn a_paused_cron_job_does_not_run_on_a_node_that_joins_later() {
     let mut world = with(&on_all(""));
     ask(&mut world, JobAction::Pause).unwrap();
     world.apply(&on_all("env.VERSION = 2"));

@@ -1,4 +1,4 @@
-//! Tests of cron jobs that do not start at a scheduled time.
+//! Tests cron jobs that do not start at a scheduled time.
 
 use super::*;
 
@@ -85,7 +85,7 @@ fn the_times_of_an_outage_count_as_skipped_and_make_the_job_overdue() {
 }
 
 #[test]
-fn a_run_that_hangs_is_not_healthy() {
+fn a_cron_run_that_does_not_end_makes_its_tree_unhealthy() {
     let mut world = with(&cron(""));
     (0..7).for_each(|_| next_time(&mut world));
     assert!(job(&world).problem.unwrap().contains("has not ended for 3"));
@@ -95,7 +95,7 @@ fn a_run_that_hangs_is_not_healthy() {
 }
 
 #[test]
-fn a_run_that_makes_up_for_a_past_time_is_never_missed() {
+fn a_manual_run_for_a_past_cron_time_is_never_skipped_as_missed() {
     let mut world = with(&cron(&format!("after = 'web'\n{SKIP}")));
     let now = world.sim.wall();
     assert!(

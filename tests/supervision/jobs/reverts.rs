@@ -1,4 +1,4 @@
-//! Tests of a revert whose old migration fails on the newer database.
+//! Tests a revert whose old migration fails on the newer database.
 
 use super::*;
 
@@ -75,7 +75,7 @@ fn a_manual_revert_restores_the_old_servers_but_the_next_release_must_migrate() 
 }
 
 #[test]
-fn a_migration_that_never_succeeded_still_blocks_and_nobody_waits_for_it() {
+fn a_revert_stays_blocked_by_a_migration_that_never_succeeded_and_reports_that_it_is_stuck() {
     let mut world = migrated(1);
     assert_eq!(serving(&mut world), ["2", "2"]);
     revert(&mut world);

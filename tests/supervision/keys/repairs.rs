@@ -1,4 +1,4 @@
-//! Tests of setting and deleting the state of keys, also in a full mailbox.
+//! Tests setting and deleting the state of keys, also in a full mailbox.
 
 use super::*;
 
@@ -11,7 +11,7 @@ fn set(actors: &mut Actors, keys: &[&str], state: &str) -> Result<(), Rejection>
 }
 
 #[test]
-fn no_state_is_set_if_one_key_runs_or_does_not_fit() {
+fn state_set_changes_nothing_if_one_key_has_a_running_message_or_its_state_does_not_fit() {
     let mut actors = Actors::new("mailbox.max_bytes = '100KiB'");
     actors.send(&["b1"]);
     assert!(
@@ -33,7 +33,7 @@ fn no_state_is_set_if_one_key_runs_or_does_not_fit() {
 }
 
 #[test]
-fn a_mailbox_that_is_full_of_state_admits_one_waiting_message_for_each_such_key() {
+fn a_mailbox_that_is_full_of_state_admits_one_waiting_message_for_each_key_that_has_state() {
     let mut actors = Actors::new("mailbox.max_bytes = '100KiB'");
     actors.send(&["a1", "b1"]);
     ["a1", "b1"]
@@ -50,7 +50,7 @@ fn a_mailbox_that_is_full_of_state_admits_one_waiting_message_for_each_such_key(
 }
 
 #[test]
-fn deleting_all_states_keeps_the_queues_between_them() {
+fn deleting_the_state_of_all_keys_keeps_their_queued_messages() {
     let mut actors = Actors::new("mailbox = {}");
     actors.0.change(Change::Pause(path(WORKER)));
     let count = pando_supervision::mail::CHORE_BATCH + 10;

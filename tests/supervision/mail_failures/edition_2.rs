@@ -1,4 +1,4 @@
-//! Tests of outages and poison messages with the defaults of edition 2.
+//! Tests outages and poison messages with the defaults of edition 2.
 
 use pando_protocol::mail::Treatment;
 use pando_protocol::spec::MailboxSpec;
@@ -53,7 +53,7 @@ fn an_outage_makes_no_dead_letter_and_work_continues_within_two_minutes() {
 }
 
 #[test]
-fn crashes_and_hangs_skip_the_delay_and_three_make_a_dead_letter() {
+fn crashes_and_hangs_skip_the_retry_delay_and_three_of_them_make_a_dead_letter() {
     let mut story = pool(1);
     story.set(|wanted| wanted.mailbox.retry_delay = Duration::from_secs(3_600));
     story.send(1);

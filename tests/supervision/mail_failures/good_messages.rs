@@ -32,7 +32,7 @@ fn good_messages_between_failing_ones_run_at_full_speed() {
 }
 
 #[test]
-fn a_good_message_runs_beside_slow_failures_and_cancelled_hangs() {
+fn a_good_message_is_not_delayed_by_messages_that_fail_slowly_or_hang() {
     let hung = (
         secs(30),
         Word::Hung {
@@ -55,7 +55,7 @@ fn a_good_message_runs_beside_slow_failures_and_cancelled_hangs() {
 }
 
 #[test]
-fn a_requested_delay_is_kept() {
+fn a_retry_delay_that_the_handler_requests_is_not_lengthened() {
     is_not_slowed(|mut pool| {
         pool.story.send(100);
         pool.time_until_done(100, |call| {
@@ -152,7 +152,7 @@ fn one_crash_among_many_failures_does_not_slow_new_messages() {
 }
 
 #[test]
-fn a_new_message_prefers_a_well_worker_but_a_sick_one_gets_its_chance() {
+fn a_new_message_prefers_a_healthy_worker_but_a_sick_worker_still_gets_one_to_recover_with() {
     let mut pool = Pool::new(RULES, |_| {});
     pool.story.send(10);
     pool.time_until_done(10, |call| if call.worker == 0 { failed(10) } else { done(10) });
@@ -205,7 +205,7 @@ fn three_reported_hangs_make_a_dead_letter_and_an_empty_error_still_names_the_ha
 }
 
 #[test]
-fn the_end_after_a_hang_costs_no_budget_if_the_late_handler_has_finished() {
+fn a_worker_that_exits_after_a_hang_is_not_charged_if_its_handler_has_finished_meanwhile() {
     let mut story = Story::under(RULES, &["n1"], pool_of_one());
     story.end(0, &[], ExitHow::Hung(secs(30)));
     assert_eq!(story.paid(0), 0);

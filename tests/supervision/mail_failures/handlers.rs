@@ -1,4 +1,4 @@
-//! A fixture of two workers with the defaults of edition 3, whose handlers take time and run concurrently.
+//! Simulates two workers with the defaults of edition 3, whose handlers take time and run concurrently.
 
 use std::collections::BTreeMap;
 

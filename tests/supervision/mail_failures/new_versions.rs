@@ -128,7 +128,7 @@ fn a_new_version_ends_each_retry_delay_once_but_no_requested_one() {
 }
 
 #[test]
-fn raising_the_rules_frees_the_new_messages_of_sick_workers() {
+fn upgrading_from_rules_version_8_delivers_the_new_messages_that_sick_workers_held_back() {
     let mut pool = Pool::new(8, |_| {});
     pool.story.send(300);
     pool.run_for(secs(5), |_| failed(10));

@@ -83,7 +83,7 @@ fn the_last_attempt_waits_for_a_run_that_has_become_ready_since_the_crash_or_han
 }
 
 #[test]
-fn a_success_since_the_crash_or_ten_ready_minutes_also_earn_the_last_attempt() {
+fn a_worker_also_gets_a_last_attempt_after_one_success_or_ten_minutes_of_readiness() {
     for how in HARMS {
         let mut story = after_two_attempts(RULES, how);
         story.send(1);
@@ -100,7 +100,7 @@ fn a_success_since_the_crash_or_ten_ready_minutes_also_earn_the_last_attempt() {
 }
 
 #[test]
-fn any_run_gets_the_last_attempt_once_no_worker_is_starting() {
+fn any_worker_may_get_the_last_attempt_of_a_message_once_no_worker_is_starting() {
     let mut story = after_two_attempts(RULES, Harm::Crash);
     story.sim.checks = false; // The model does not know stops by an operator.
     for worker in 0..4 {
@@ -241,7 +241,7 @@ fn the_interval_between_last_attempts_doubles_only_after_crashes_and_hangs() {
 }
 
 #[test]
-fn a_success_or_a_new_version_ends_the_long_interval() {
+fn a_success_or_a_new_version_resets_the_interval_between_last_attempts() {
     for is_deploy in [false, true] {
         let mut story = pool(RULES, 1);
         story.set(|wanted| wanted.mailbox.prefetch = 1);
@@ -293,7 +293,7 @@ fn a_good_message_that_fails_once_overtakes_the_retries_of_bad_ones() {
 }
 
 #[test]
-fn tracebacks_leave_half_of_a_mailbox_to_the_messages() {
+fn stored_tracebacks_are_shortened_so_that_half_of_max_bytes_remains_for_messages() {
     let error = format!(
         "Traceback (most recent call last):\n{}OSError: refused",
         "  a frame\n".repeat(400)

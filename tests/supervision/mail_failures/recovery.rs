@@ -1,4 +1,4 @@
-//! Tests of a worker with the key `recover` that crashes on every message.
+//! Tests a worker with the key `recover` that crashes on every message.
 
 use pando_protocol::spec::{MailboxSpec, Recover, RecoverPace, WhenSpent};
 use pando_rules_harness::rules::specs::path;
@@ -25,7 +25,7 @@ fn hour_of_crashes(messages: usize, recovering: Option<WhenSpent>) -> Story {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
-fn an_hour_of_tries_ends_no_sickness_and_makes_no_more_dead_letters_than_an_unlimited_budget() {
+fn a_sick_worker_stays_sick_through_its_tries_and_makes_no_extra_dead_letters() {
     for messages in [70, 500] {
         let most = hour_of_crashes(messages, None).row().dead;
         for when_spent in [WhenSpent::Hold, WhenSpent::Escalate] {

@@ -65,7 +65,7 @@ fn bad_messages_do_not_cut_a_long_job_short() {
 }
 
 #[test]
-fn a_broken_connection_is_renewed_after_five_minutes_even_with_one_message() {
+fn a_worker_that_fails_on_a_single_message_for_five_minutes_is_restarted() {
     let handler = |call: &Call| if call.run_since < secs(1) { failed(10) } else { done(10) };
     for rules in [9, RULES] {
         let mut pool = Pool::new(rules, |_| {});
@@ -77,7 +77,7 @@ fn a_broken_connection_is_renewed_after_five_minutes_even_with_one_message() {
 }
 
 #[test]
-fn requested_delays_do_not_count_towards_the_five_minutes() {
+fn requested_retry_delays_do_not_count_towards_the_restart_of_a_failing_worker() {
     let mut pool = Pool::new(RULES, |_| {});
     pool.story.send(1);
     pool.run_for(secs(400), |_| retry_after(secs(20)));

@@ -36,7 +36,7 @@ fn a_message_can_be_cancelled_until_it_has_ended() {
 }
 
 #[test]
-fn a_running_message_holds_its_key_and_is_purged_however_its_delivery_ends() {
+fn a_cancelled_running_message_blocks_its_key_until_its_delivery_ends_and_is_then_purged() {
     let endings: [fn(&mut Queue, u64); 8] = [
         |queue, hand| queue.settle(hand, done_with_effects()),
         |queue, hand| queue.settle(hand, failed("cancelled")),
@@ -66,7 +66,7 @@ fn a_running_message_holds_its_key_and_is_purged_however_its_delivery_ends() {
 }
 
 #[test]
-fn a_worker_that_is_killed_over_a_cancelled_message_costs_the_others_no_attempt() {
+fn killing_a_worker_for_a_cancelled_message_charges_no_attempt_to_its_other_messages() {
     let mut queue = Queue::new("max_attempts = 1");
     queue.send(&["a1", "b1"]);
     let hands = vec![queue.hand("a1"), queue.hand("b1")];
@@ -93,7 +93,7 @@ fn a_cancel_answers_an_ask_and_frees_the_id_while_the_worker_still_runs() {
 }
 
 #[test]
-fn a_worker_that_ignores_a_cancel_is_stopped_and_has_not_hung() {
+fn a_worker_that_ignores_a_cancel_is_stopped_without_counting_as_a_failure() {
     let mut queue = Queue::new("");
     queue.send(&["a1"]);
     let hands = vec![queue.hand("a1")];

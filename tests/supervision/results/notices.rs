@@ -60,7 +60,7 @@ fn each_cause_of_a_dead_letter_gives_one_notice() {
 }
 
 #[test]
-fn a_notice_waits_with_its_letter_for_a_missing_or_full_target() {
+fn a_dead_letter_notice_waits_while_its_target_mailbox_is_missing_or_full() {
     let mut queue = Queue::new(TELLS);
     queue.send(&["a1", "a2", "a3", "a4"]);
     for id in ["a1", "a2", "a3"] {
@@ -106,7 +106,7 @@ fn a_notice_waits_while_the_cluster_is_overfull() {
 }
 
 #[test]
-fn a_notice_that_dies_gives_no_further_notice_even_after_a_redrive() {
+fn a_notice_that_becomes_a_dead_letter_causes_no_further_notice_even_after_a_redrive() {
     let mut queue = Queue::new("on_dead_letter = 'jobs'");
     queue.send(&["a1"]);
     queue.say("a1", rejected());

@@ -1,4 +1,4 @@
-//! Random sequences of sends, results, cancels, crashes and losses, compared with what the sender was promised.
+//! Runs random sequences of sends, results, cancels, crashes and losses, compared with what the sender was promised.
 
 use std::collections::{BTreeMap, BTreeSet};
 

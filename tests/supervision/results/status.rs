@@ -1,4 +1,4 @@
-//! Tests of who sees the status of a message, and how long its result is kept.
+//! Tests who sees the status of a message, and how long its result is kept.
 
 use pando_protocol::backup::{RestoreAction, RestoreStep, TreeStep};
 use pando_protocol::keyed::Sending;
@@ -8,7 +8,7 @@ use pando_supervision::backup;
 use super::*;
 
 #[test]
-fn a_sender_follows_its_message_through_a_death_and_a_redrive_to_its_result() {
+fn the_status_of_a_message_shows_each_stage_from_running_over_dead_letter_and_redrive_to_done() {
     let mut queue = Queue::new(&format!("{KEEPS}, max_attempts = 2, retry_delay = '1s'"));
     let summary = |queue: &Queue| {
         let status = queue.status("a1");
@@ -125,7 +125,7 @@ fn an_id_that_is_used_again_never_shows_the_earlier_result() {
 }
 
 #[test]
-fn a_send_that_is_dropped_for_the_id_of_another_sender_shows_no_earlier_result() {
+fn a_send_that_is_dropped_as_a_duplicate_of_another_sender_shows_no_earlier_result() {
     let mut queue = Queue::new(KEEPS);
     queue.send(&["a1"]);
     queue.say("a1", done("old"));
@@ -239,7 +239,7 @@ fn messages_and_dead_letters_are_counted_and_selected_by_their_last_error() {
 }
 
 #[test]
-fn crashes_are_counted_without_their_times() {
+fn the_count_of_last_errors_groups_crashes_by_cause_and_omits_their_run_times() {
     let mut queue = Queue::new("max_attempts = 1");
     queue.send(&["a1"]);
     queue.crash(vec![queue.hand("a1")]);

@@ -1,4 +1,4 @@
-//! Samples of backups, restores and upgrades.
+//! Builds samples of backups, restores and upgrades.
 
 use pando_protocol::backup::{BackupRecord, BackupSummary, RestoreAction, RestoreStep, TreeStep};
 use pando_protocol::message::{Answer, Change, Item, Reply};

@@ -1,4 +1,4 @@
-//! Samples of moves, kept specs and the state of a deploy.
+//! Builds samples of moves, kept specs and the state of a deploy.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Sample values with a chosen number of the smallest possible elements.
+//! Builds samples with a chosen number of the smallest possible elements.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Samples of log entries and their outcomes.
+//! Builds samples of log entries and their outcomes.
 
 use std::time::Duration;
 

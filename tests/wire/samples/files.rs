@@ -1,4 +1,4 @@
-//! Samples of the files of specs.
+//! Builds samples of the files of specs.
 
 use pando_protocol::files::{Checksum, ChildFile, FileCall, FileReply};
 

@@ -1,4 +1,4 @@
-//! Samples of keys, state and follow-ups.
+//! Builds samples of keys, state and follow-ups.
 
 use std::time::Duration;
 

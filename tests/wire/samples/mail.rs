@@ -1,4 +1,4 @@
-//! Samples of messages for workers, and of the reports about them.
+//! Builds samples of messages for workers, and of the reports about them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Samples of the requests of clients, and of the replies.
+//! Builds samples of the requests of clients, and of the replies.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Samples of the rows and reports that commands show.
+//! Builds samples of the rows and reports that commands show.
 
 use pando_protocol::cause::{Cause, CauseChain, CauseClass};
 use pando_protocol::ids::{Incarnation, SessionId};

@@ -1,4 +1,4 @@
-//! Samples of scheduled messages and cron schedules.
+//! Builds samples of scheduled messages and cron schedules.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Samples of the messages between runners and leaders.
+//! Builds samples of the messages between runners and leaders.
 
 use std::sync::Arc;
 use std::time::Duration;

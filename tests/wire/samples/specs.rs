@@ -1,4 +1,4 @@
-//! Samples of the specs of trees and processes.
+//! Builds samples of the specs of trees and processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Samples of the replicated state, with each variant of each part of a snapshot.
+//! Builds samples of the replicated state, with each variant of each part of a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

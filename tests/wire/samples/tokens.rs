@@ -1,4 +1,4 @@
-//! Samples of tokens, and of the requests and refusals about them.
+//! Builds samples of tokens, and of the requests and refusals about them.
 
 use pando_protocol::ids::TokenName;
 use pando_protocol::message::{Answer, Call, Change, Found, Freshness, Query, Reply};

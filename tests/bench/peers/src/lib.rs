@@ -1,4 +1,4 @@
-//! Shared code of the clients for the peers, the systems with which Pando is compared.
+//! Holds the code that the benchmark clients for other systems, the peers, have in common.
 //!
 //! ```text
 //!   bench ── starts three daemons ──► etcd | nats | rabbit: one measurement, one object of JSON on standard output

@@ -1,4 +1,4 @@
-//! The kinds of measurement for the message brokers.
+//! Defines the kinds of measurement for the message brokers.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The test messages, which have 100 B and begin with a number, and the choice of the poison messages.
+//! Builds the numbered test messages of 100 B, and chooses the poison messages among them.
 
 /// How many of them are not confirmed yet while more are sent.
 pub const IN_FLIGHT: usize = 1_000;

@@ -1,4 +1,4 @@
-//! A worker that crashes on poison messages. It is this program, run as a separate process.
+//! Runs this program as a separate worker process that crashes on poison messages.
 
 use std::collections::HashSet;
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! The three daemons of a peer, and its client in `tests/bench/peers`.
+//! Runs the three daemons of a compared system, and its client from `tests/bench/peers`.
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;

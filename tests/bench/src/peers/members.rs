@@ -1,4 +1,4 @@
-//! Starts the three daemons of each peer so that they find each other.
+//! Starts the three daemons of each compared system so that they find each other.
 
 use std::array;
 use std::fs;

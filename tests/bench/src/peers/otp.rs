@@ -1,4 +1,4 @@
-//! Erlang/OTP: a distributed application whose node dies or hangs, and ten thousand processes under one supervisor.
+//! Measures Erlang/OTP: the failover of a distributed application, and one supervisor with 10,000 processes.
 //!
 //! It has no quorum, writes nothing down, and starts an application elsewhere without proof that it has ended where it was.
 

@@ -1,4 +1,4 @@
-//! Finds and runs the programs of the peers, and reads their output.
+//! Finds and runs the programs of the compared systems, and reads their output.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};

@@ -1,4 +1,4 @@
-//! The job queues of Python, on one Redis that syncs every write before it answers.
+//! Measures the job queues of Python, on one Redis that syncs every write before it answers.
 
 use std::net::TcpStream;
 use std::time::Duration;

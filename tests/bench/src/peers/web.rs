@@ -1,4 +1,4 @@
-//! The load for a proxy: wrk asks, and nginx answers. Also the two HAProxy with which Pando is compared.
+//! Runs wrk and nginx as the load for a proxy, and the two HAProxy instances with which Pando is compared.
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};

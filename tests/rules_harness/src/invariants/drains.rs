@@ -1,4 +1,4 @@
-//! Invariants of temporary children on drained nodes: they end with the last member of their group there, and not before.
+//! Checks that a temporary child on a drained node ends with the last member of its group there, and not before.
 
 use std::sync::Arc;
 

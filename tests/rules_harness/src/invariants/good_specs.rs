@@ -1,4 +1,4 @@
-//! Invariants of the marks of good specs.
+//! Checks the invariants of the marks that say which stored specs have worked, and so are targets of a revert.
 
 use pando_protocol::ids::{Path, TreeName};
 use pando_supervision::state::spec_watch::FIRST_MINUTE;

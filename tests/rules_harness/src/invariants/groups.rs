@@ -1,4 +1,4 @@
-//! Invariants of groups, and of the slots that are reserved for them.
+//! Checks the invariants of groups, and of the slots that are reserved for them.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Invariants of children that only one node may run.
+//! Checks the invariants of children that only one node may run.
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_supervision::EventKind;

@@ -1,4 +1,4 @@
-//! Invariants of jobs. `rules/copies.rs` checks that no job runs twice for one scheduled time.
+//! Checks the invariants of jobs. `rules/copies.rs` checks that no job runs twice for one scheduled time.
 
 use std::collections::BTreeSet;
 

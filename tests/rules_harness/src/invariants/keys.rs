@@ -1,4 +1,4 @@
-//! Invariants of keys and their state.
+//! Checks the invariants of keys and their state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

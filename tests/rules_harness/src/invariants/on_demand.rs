@@ -1,4 +1,4 @@
-//! Invariants of spawned children and tasks.
+//! Checks the invariants of spawned children and tasks.
 
 use pando_protocol::ids::Path;
 use pando_supervision::cluster::{Cluster, Member};

@@ -1,4 +1,4 @@
-//! Invariants of rolling updates, dependencies and isolated children.
+//! Checks the invariants of rolling updates, dependencies and isolated children.
 
 use pando_protocol::ids::Path;
 use pando_supervision::cluster::{Cluster, Process, Run, Stage, StopReason};

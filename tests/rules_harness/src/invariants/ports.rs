@@ -1,4 +1,4 @@
-//! Invariants of fixed ports.
+//! Checks the invariants of fixed ports.
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_supervision::check::colocated_by;

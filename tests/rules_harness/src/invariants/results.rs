@@ -1,4 +1,4 @@
-//! Invariants of kept results, cancelled messages and notices about dead letters.
+//! Checks the invariants of kept results, cancelled messages and notices about dead letters.
 
 use pando_supervision::check::NEXT_STEP;
 use pando_supervision::cluster::Cluster;

@@ -1,4 +1,4 @@
-//! Invariants that compare a state with the one after it.
+//! Checks the invariants that compare the states before and after one command.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

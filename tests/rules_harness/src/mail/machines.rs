@@ -1,4 +1,4 @@
-//! Fake machines with workers. They simulate the effect of each message on its worker, and the runner's report of it.
+//! Simulates the effect of each message on its worker, and the runner's report of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A simple reference model of one mailbox. It follows `docs/failed-messages.md`, and predicts who is charged for each failure.
+//! Predicts who is charged for each failure in one mailbox, as a reference model of `docs/failed-messages.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! One cluster with a pool of fake workers; every step is checked by the invariants and by the model.
+//! Simulates one cluster with a pool of fake workers, and checks each step against the invariants and the model.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

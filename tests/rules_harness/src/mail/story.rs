@@ -1,4 +1,4 @@
-//! A pool of fake workers that a test controls step by step. Every step is checked as in the random tests.
+//! Lets a test control a pool of fake workers step by step. Every step is checked as in the random tests.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! A whole application with the defaults of edition 4: a database that stays, a migration, a web pool, a pool of queue
-//! workers and a cron job. Its programs need their dependencies to get ready, and exit if one goes away.
+//! Simulates a whole application with the defaults of edition 4.
+//! It has a database that stays, a migration, a web pool, a pool of queue workers and a cron job.
+//! Its programs need their dependencies to get ready, and exit if one goes away.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! An outage of a cluster with many nodes, in the rules alone. The tests count its work, and the benchmark its cluster time.
+//! Simulates an outage of a cluster with many nodes, in the rules alone.
+//! The tests count its work, and the benchmark its cluster time.
 
 use std::time::Duration;
 

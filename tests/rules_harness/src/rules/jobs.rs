@@ -1,4 +1,4 @@
-//! Random sequences whose trees have jobs, under leaders that fire their times late and repeat what others have fired.
+//! Generates random command sequences for trees with jobs, in which leaders trigger cron times late or twice.
 
 use std::sync::Arc;
 use std::time::Duration;

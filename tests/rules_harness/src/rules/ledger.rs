@@ -1,4 +1,4 @@
-//! A reference model of restart budgets and backoff, which is compared with the state after each step.
+//! Models restart budgets and backoff, and compares that model with the state after each step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

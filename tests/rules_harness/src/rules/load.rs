@@ -1,4 +1,4 @@
-//! A cluster that is too large to check after every step, for tests of cost and limits and for benchmarks.
+//! Simulates a large cluster without checking each step, for benchmarks and for tests of cost and limits.
 
 use std::sync::Arc;
 use std::time::Duration;

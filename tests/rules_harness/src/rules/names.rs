@@ -1,4 +1,4 @@
-//! The names of the kinds of commands, for tables. The matches have no catch-all, so a new variant must be added here.
+//! Names each kind of command for tables. The matches have no catch-all, so a new variant must be added here.
 
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;

@@ -1,4 +1,4 @@
-//! Random sequences whose trees have templates, with children that are spawned and despawned.
+//! Generates random command sequences whose trees have templates, with children that are spawned and despawned.
 
 use std::sync::Arc;
 

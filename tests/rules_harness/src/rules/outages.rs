@@ -1,4 +1,4 @@
-//! Random sequences with `on_disconnect = "continue"` and `stop_after`, in which nodes are often cut off.
+//! Generates random command sequences that cut off children with `on_disconnect = "continue"` or `stop_after`.
 
 use std::sync::Arc;
 

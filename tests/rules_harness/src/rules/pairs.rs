@@ -1,4 +1,4 @@
-//! The table of pairs: each trouble of the [`Application`] meets each action of an operator. All must end by themselves.
+//! Combines each fault of the [`Application`] with each action of an operator. It must always recover by itself.
 
 use std::time::Duration;
 

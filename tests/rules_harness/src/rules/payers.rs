@@ -1,4 +1,4 @@
-//! A simple reference model of who is charged for the end of a run. It follows `docs/design.md#endings-and-budgets`.
+//! Predicts who is charged for the end of a run, as a reference model of `docs/design.md#endings-and-budgets`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Random sequences with planned work: spare workers, rolling restarts, moves, files, and pools on every node.
+//! Generates random command sequences with extra workers, rolling restarts, moves, files and `every_node` pools.
 
 use std::sync::Arc;
 

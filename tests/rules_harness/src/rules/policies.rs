@@ -1,4 +1,4 @@
-//! Random sequences whose trees have `update`, `after` and `when_spent`, and are scaled and reverted.
+//! Generates random command sequences whose trees have `update`, `after` and `when_spent`, and are scaled and reverted.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The random sequences of planned work, with children that have the same fixed ports.
+//! Generates random command sequences with updates and moves of children that have the same fixed ports.
 
 use std::sync::Arc;
 

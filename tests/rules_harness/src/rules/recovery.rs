@@ -1,4 +1,4 @@
-//! The random sequences of the other features, with `recover`, `update = false` and the keys of edition 4 added to their specs.
+//! Adds `recover`, `update = false` and the keys of edition 4 to the specs of the other random command sequences.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Random sequences in which children with `place.stay` often leave one small tree and return.
+//! Generates random command sequences that remove children with `place.stay` from a spec and add them again.
 
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::ids::TreeName;

@@ -1,4 +1,4 @@
-//! A seeded random number generator (SplitMix64), so that a run is the same on every machine and in every build.
+//! Generates seeded random numbers (SplitMix64), so that a run is the same on every machine and in every build.
 
 /// A sequence of numbers that look random.
 #[derive(Debug, Clone)]

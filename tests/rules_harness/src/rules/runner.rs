@@ -1,4 +1,4 @@
-//! A fake runner. It carries out plans, tracks its own runs, and numbers its observations.
+//! Simulates a runner, which carries out plans, tracks its own runs, and numbers its observations.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

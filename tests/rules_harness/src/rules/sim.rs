@@ -1,4 +1,4 @@
-//! One cluster with its fake runners; every step is checked.
+//! Simulates one cluster with fake runners, and checks every step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Single commands on clusters of a chosen size. The tests count their work, and the benchmark measures their time.
+//! Prepares single commands on clusters of a chosen size.
+//! The tests count their work, and the benchmark measures their time.
 
 use std::time::Duration;
 

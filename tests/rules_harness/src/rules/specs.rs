@@ -1,4 +1,4 @@
-//! Short builders for specs. Each takes a closure that edits the defaults.
+//! Provides short builders for specs. Each takes a closure that edits the defaults.
 
 use std::sync::Arc;
 use std::time::Duration;

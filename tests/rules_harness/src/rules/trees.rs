@@ -1,4 +1,4 @@
-//! Trees drawn at random: one to four levels, every restart type, budgets small enough to be spent.
+//! Generates random trees with one to four levels, every restart type, and budgets small enough to be spent.
 
 use std::sync::Arc;
 use std::time::Duration;

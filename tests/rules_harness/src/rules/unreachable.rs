@@ -1,4 +1,4 @@
-//! A reference model of the runs that are kept while their node is silent. It is compared with the state after each step.
+//! Models the runs with `on_disconnect = "keep"` on silent nodes, and compares them with the state after each step.
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::session::Observation;

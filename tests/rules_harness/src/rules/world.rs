@@ -1,4 +1,4 @@
-//! A simulated cluster for scripted tests. Its machines work correctly until the test injects a fault.
+//! Simulates a cluster for scripted tests. Its machines work correctly until the test injects a fault.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Samples of the snapshot parts of mailboxes.
+//! Builds samples of the snapshot parts of mailboxes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

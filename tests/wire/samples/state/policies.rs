@@ -1,4 +1,4 @@
-//! Samples of kept specs, rolling updates, the gates of dependencies, and children on demand.
+//! Builds samples of kept specs, rolling updates, the gates of dependencies, and children on demand.
 
 use std::sync::Arc;
 use std::time::Duration;
