@@ -1,4 +1,4 @@
-//! The command line: all subcommands with their flags.
+//! Defines all subcommands of `pando` with their flags.
 
 mod changes;
 mod habits;
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn the_argument_definitions_pass_the_consistency_checks_of_clap() {
         definition().debug_assert();
     }
 

@@ -1,4 +1,5 @@
-//! The connection of one command to the cluster. It sets the deadline of each call, and checks the type of each answer.
+//! Manages the connection of one command to the cluster.
+//! It sets the deadline of each call, and checks the type of each answer.
 
 mod access;
 mod deploys;

@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_current_context_names_a_cluster_unless_pando_dev_wrote_it() {
+    fn the_current_context_counts_as_an_explicit_choice_of_cluster_unless_pando_dev_wrote_it() {
         let folder = tempfile::tempdir().unwrap();
         let environment = Environment {
             home: Some(folder.path().into()),

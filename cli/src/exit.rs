@@ -1,4 +1,4 @@
-//! How a command ends: an exit code that programs can act on, and one message for people.
+//! Turns the outcome of a command into an exit code for programs and one message for people.
 
 use std::fmt::{self, Display};
 use std::io;

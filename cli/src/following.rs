@@ -1,4 +1,4 @@
-//! Streams of events and log lines, which continue at another node if their node goes away.
+//! Follows streams of events and log lines, and continues at another node if their node goes away.
 
 use std::time::Duration;
 
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_that_is_refused_without_a_leader_is_asked_again_once_a_read_has_found_one() {
+    async fn a_stream_refused_for_lack_of_a_leader_is_retried_once_a_leader_is_found() {
         let cluster = ScriptedCluster::start(2, |call, asked| {
             if matches!(call, Call::Read { .. }) {
                 let view = ViewAge {

@@ -1,4 +1,5 @@
-//! Says how many messages of each last error a purge takes. This goes to standard error, beside the total.
+//! Reports how many messages a purge deletes, grouped by their last error.
+//! This goes to standard error, beside the total.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! The `pando` program: the command line of a cluster.
+//! Starts `pando`, the command line program of a cluster.
 //!
 //! ```text
 //!   arguments ──► commands/<name>.rs ──► connection ──QUIC, mTLS──► a node

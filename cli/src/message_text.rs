@@ -1,4 +1,4 @@
-//! The content and the attempts of a message or dead letter, as text.
+//! Formats the content and the attempts of a message or dead letter as text.
 
 use std::fmt::Write;
 

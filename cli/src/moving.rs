@@ -1,4 +1,4 @@
-//! Carries out moves: one pool or single child after the other, each until it serves again.
+//! Moves children to other nodes, one pool or single child at a time, and waits until each is ready again.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Fake nodes for tests. They use the real protocol over real connections, and give the answers of a script.
+//! Provides fake nodes for tests. They use the real protocol over real connections, and give the answers of a script.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

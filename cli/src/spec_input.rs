@@ -1,4 +1,4 @@
-//! The spec file that a command is given, with the flags that adapt it to an environment.
+//! Reads the spec file that a command is given, with the flags that adapt it to an environment.
 
 mod image_cache;
 mod images;

@@ -1,4 +1,4 @@
-//! Notes and errors for people, on standard error. A command continues if they cannot be written.
+//! Writes notes and errors for people, on standard error. A command continues if they cannot be written.
 
 use std::fmt;
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! Helpers for an interactive terminal: its size, a progress line, and a picture that is redrawn in place.
+//! Provides helpers for an interactive terminal: its size, a progress line, and a picture that is redrawn in place.
 
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;

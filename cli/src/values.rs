@@ -1,4 +1,4 @@
-//! Flags and value parsers that several commands share.
+//! Defines flags and value parsers that several commands share.
 
 use std::path::PathBuf;
 

@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_counts_as_whole_only_when_it_stays_so() {
+    fn a_wait_succeeds_only_after_all_children_have_stayed_ready_for_half_a_second() {
         let mut shop = ReadinessWatch::new("/shop".parse().unwrap(), Duration::MAX);
         let mut poll = |at, ready| judge(&mut shop, Duration::from_millis(at), settled(ready, None)).unwrap();
         assert!(matches!(poll(0, 2), WaitProgress::NotYet(_)));

@@ -1,4 +1,4 @@
-//! The id of this node's cluster: how a cluster gets one, and how the data folder keeps it.
+//! Gives a cluster its id, and keeps that id in the data folder.
 //!
 //! ```text
 //!   leader ── Command::Identify ──► state of each voter ──┬──► own handshake ──► file `cluster.id`

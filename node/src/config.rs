@@ -1,5 +1,6 @@
-//! The configuration of a node. Flags and variables are merged and checked once at the start. The parts of the node
-//! receive only the values that they need.
+//! Reads the configuration of a node.
+//! Flags and variables are merged and checked once at the start. The parts of the node receive only the values that
+//! they need.
 
 pub mod environment;
 mod values;
@@ -480,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn a_profile_sets_the_times_and_each_can_be_set_alone() {
+    fn a_time_flag_overrides_one_value_of_the_network_profile_and_keeps_the_others() {
         let config = parse(&[THREE[0], THREE[1], "--lease", "4000"]).unwrap();
         assert_eq!(
             config.times,

@@ -1,5 +1,6 @@
-//! Golden bytes of the data that only nodes send and store: Raft's messages, calls between nodes, and the files of a
-//! data folder. They are in `node/tests/fixtures/golden`. The test `wire` covers the types of clients and of the state.
+//! Tests the golden bytes of the data that only nodes send and store.
+//! These are Raft's messages, calls between nodes, and the files of a data folder. They are in
+//! `node/tests/fixtures/golden`. The test `wire` covers the types of clients and of the state.
 //!
 //! The test compares the files of a data folder byte for byte, and then opens the golden files as a node would.
 

@@ -1,4 +1,4 @@
-//! What one program of a node hands over to the next. See `docs/design.md#handovers`.
+//! Defines the state that a node passes to its new program during an upgrade in place. See `docs/design.md#handovers`.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The services that a node needs from the operating system, apart from threads and sockets. The simulator has its own
-//! implementation.
+//! Provides the services that a node needs from the operating system, apart from threads and sockets.
+//! The simulator has its own implementation.
 
 use std::io;
 use std::path::Path;

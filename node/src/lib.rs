@@ -1,4 +1,4 @@
-//! The node of a Pando cluster. This crate reads the flags, connects the parts, and shuts them down in order.
+//! Assembles the node of a Pando cluster. This crate reads the flags, connects the parts, and shuts them down in order.
 //!
 //! ```text
 //!   frontends             HTTP, the web page, services, metrics

@@ -1,4 +1,4 @@
-//! The node's own log, and the variable `PANDO_LOG` that filters it.
+//! Sets up the node's own log, which the variable `PANDO_LOG` filters.
 
 mod backlog;
 

@@ -1,4 +1,4 @@
-//! The `pando-node` program, and its allocator.
+//! Starts the `pando-node` program, and sets its allocator.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! One node: starts its parts and connects them. The module `shutdown` ends them in order.
+//! Starts the parts of one node, and connects them. The module `shutdown` ends them in order.
 
 mod checks;
 mod healing;

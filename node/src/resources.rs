@@ -1,4 +1,4 @@
-//! What all parts of a node share: its identity, its data folder, its sockets and its view of the other nodes.
+//! Holds what all parts of a node share: its identity, data folder, sockets and view of the other nodes.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The control plane of a voter: storage, Raft and its tasks, and the handle to them.
+//! Starts the control plane of a voter: its storage, Raft and the tasks of Raft.
 
 mod storage;
 

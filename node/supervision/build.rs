@@ -1,4 +1,5 @@
-//! Turns the instrumentation on in every profile that inherits from `dev`. A feature would make the tests compile the node again.
+//! Turns the instrumentation on in every profile that inherits from `dev`.
+//! A feature would make the tests compile the node again.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -143,7 +143,7 @@ fn saving_server(wrapper: &str) -> ProcessSpec {
 }
 
 #[tokio::test]
-async fn a_server_below_a_shell_gets_its_grace_period() {
+async fn a_server_started_by_a_shell_wrapper_gets_its_grace_period() {
     let mut node = Node::launch().await;
     let cases = [
         (r#"sh -c "$SERVER"; echo over"#, None),
@@ -341,7 +341,7 @@ async fn the_guard_kills_all_processes_of_a_session_at_its_kill_time() {
 }
 
 #[tokio::test]
-async fn the_tree_of_a_killed_reaper_is_killed_and_named() {
+async fn if_a_reaper_is_killed_its_descendants_are_killed_and_the_exit_is_reported_as_reaper_lost() {
     let mut node = Node::launch().await;
     node.start(
         1,
@@ -371,7 +371,7 @@ async fn a_stopped_reaper_does_not_hold_up_a_kill() {
 }
 
 #[tokio::test]
-async fn when_the_guard_dies_everything_dies_and_the_lock_stays_held() {
+async fn if_the_guard_dies_all_children_are_killed_and_the_node_keeps_the_data_folder_locked() {
     let mut node = Node::launch().await;
     node.start(
         1,
@@ -390,7 +390,7 @@ async fn when_the_guard_dies_everything_dies_and_the_lock_stays_held() {
 }
 
 #[tokio::test]
-async fn when_the_guard_dies_a_stopped_reaper_is_killed_too() {
+async fn if_the_guard_dies_even_a_reaper_suspended_by_sigstop_is_killed() {
     let mut node = Node::launch().await;
     node.start(1, &sh("setsid sleep 600 & sleep 600"));
     let pid = node.pid_of(1).await;
@@ -418,7 +418,7 @@ async fn a_hung_guard_does_not_block_the_shutdown_of_its_node() {
 }
 
 #[tokio::test]
-async fn when_the_node_dies_everything_dies_and_the_lock_is_free() {
+async fn if_the_node_dies_all_children_are_killed_before_the_data_folder_is_unlocked() {
     let mut node = Node::launch().await;
     node.start(
         1,
@@ -544,7 +544,7 @@ async fn all_output_of_a_run_that_has_ended_reaches_its_log() {
 }
 
 #[tokio::test]
-async fn an_incarnation_runs_once_and_older_ones_never() {
+async fn a_start_with_a_repeated_or_older_incarnation_number_is_refused() {
     let mut node = Node::launch().await;
     node.run_to_end(5, &sh("exit 0")).await;
     for number in [5, 4] {

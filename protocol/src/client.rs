@@ -1,4 +1,4 @@
-//! A client of a cluster over QUIC with mutual TLS, and the identities and frames that nodes use too.
+//! Provides a client of a cluster over QUIC with mutual TLS, and the identities and frames that nodes use too.
 //!
 //! ```text
 //!   Client ── dials the endpoints in turn, keeps the one that answers ──► node.<cluster>.pando

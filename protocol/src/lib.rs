@@ -1,4 +1,4 @@
-//! The types that Pando's processes exchange and store, and the libraries that use them.
+//! Defines the types that Pando's processes exchange and store, and the libraries that use them.
 //!
 //! The source has one folder for each of four subjects:
 //!

@@ -1,4 +1,4 @@
-//! The shared types and the codec. This module imports nothing from `spec_file`, `client` or `worker`.
+//! Defines the shared types and the codec. This module imports nothing from `spec_file`, `client` or `worker`.
 //!
 //! Its modules form layers without cycles. A module imports only from lower layers, or from modules that stand before
 //! it in its own layer.

@@ -1,5 +1,6 @@
-//! The worker protocol and its Rust library. A worker and its node exchange one JSON object per line, over the Unix
-//! socket in `$PANDO_SOCKET`. See `docs/workers.md`.
+//! Defines the worker protocol, and provides its Rust library.
+//! A worker and its node exchange one JSON object per line, over the Unix socket in `$PANDO_SOCKET`. See
+//! `docs/workers.md`.
 //!
 //! ```text
 //!   node ── message, stop, error ──► worker        each run of the worker opens one connection

@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_reply_of_a_later_attempt_is_the_reply() {
+    async fn ask_waits_through_failed_attempts_and_returns_the_reply_of_the_successful_one() {
         let done = Asked::Done {
             reply: Some("hi".into()),
         };

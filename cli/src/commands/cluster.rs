@@ -1,4 +1,4 @@
-//! `pando cluster`: the voters and their leader.
+//! `pando cluster`: shows and changes the voters and their leader.
 
 mod members;
 mod snapshot;
@@ -200,7 +200,7 @@ n3     unknown  127.0.0.1:7601  18446744073709551615
     }
 
     #[test]
-    fn programs_find_leader_voters_and_the_age_of_the_view() {
+    fn the_json_of_the_cluster_status_has_the_leader_the_voters_and_the_age_of_the_data() {
         let read = read(true);
         let json = serde_json::to_value(ClusterStatusJson {
             cluster: read.value.into(),

@@ -1,4 +1,4 @@
-//! `pando dashboard`: the web page of a cluster, with the permissions of the user's certificate.
+//! `pando dashboard`: serves the web page of a cluster, with the permissions of the user's certificate.
 
 mod gateway;
 

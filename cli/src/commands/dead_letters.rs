@@ -1,4 +1,4 @@
-//! `pando dead-letters`: messages that were set aside, with the evidence of each attempt.
+//! `pando dead-letters`: shows the messages that were set aside, with the evidence of each attempt.
 
 mod moves;
 mod rows;

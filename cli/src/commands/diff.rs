@@ -1,4 +1,4 @@
-//! `pando diff`: what applying a spec file would change.
+//! `pando diff`: shows what applying a spec file would change.
 
 mod packed_files;
 

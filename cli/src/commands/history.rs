@@ -1,4 +1,4 @@
-//! `pando history`: how the runs of a member ended.
+//! `pando history`: shows how the runs of a member ended.
 
 use clap::Args;
 use pando_protocol::ids::Path;

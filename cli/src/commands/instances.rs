@@ -1,4 +1,4 @@
-//! `pando where`: where children run and listen.
+//! `pando where`: shows where children run and listen.
 
 use clap::Args;
 use pando_protocol::ids::Path;

@@ -1,4 +1,4 @@
-//! `pando job`: children that run to their end, once or on a schedule.
+//! `pando job`: shows and controls the children that run to their end, once or on a schedule.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! `pando man`: manual pages.
+//! `pando man`: generates the manual pages.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! The subcommands. Each has one file with its flags and its implementation.
+//! Lists the subcommands of `pando`. Each has one file with its flags and its implementation.
 
 pub mod alert;
 pub mod apply;

@@ -1,4 +1,4 @@
-//! `pando node`: the nodes of the cluster.
+//! `pando node`: shows and manages the nodes of the cluster.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! `pando schedule`: cron schedules, and messages that were sent for later.
+//! `pando schedule`: shows and manages cron schedules, and messages that were sent for later.
 
 use clap::{Args, Subcommand};
 use pando_protocol::ids::Path;

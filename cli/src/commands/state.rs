@@ -1,4 +1,4 @@
-//! `pando state`: the keys of a mailbox and their state.
+//! `pando state`: shows and changes the keys of a mailbox and their state.
 
 mod export;
 mod set;

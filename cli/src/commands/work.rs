@@ -1,5 +1,5 @@
-//! `pando work`: a worker that runs a command for each message. Any program that reads standard input can thus handle
-//! messages.
+//! `pando work`: a worker that runs a command for each message.
+//! Any program that reads standard input can thus handle messages.
 //!
 //! ```text
 //!   node ── message ──► pando work ── payload ──► command

@@ -1,4 +1,4 @@
-//! The calls about certificates and the creators of tokens.
+//! Makes the calls about certificates and the creators of tokens.
 
 use std::time::{Duration, UNIX_EPOCH};
 

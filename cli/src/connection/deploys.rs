@@ -1,4 +1,4 @@
-//! Questions about specs, deploys and moves.
+//! Asks the cluster about specs, deploys and planned moves.
 
 use pando_protocol::deploy::{Deployment, Move, MoveGoal};
 use pando_protocol::ids::{Path, TreeName};

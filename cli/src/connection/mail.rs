@@ -1,4 +1,4 @@
-//! The calls about mailboxes and their messages.
+//! Makes the calls about mailboxes and their messages.
 
 use std::time::Duration;
 

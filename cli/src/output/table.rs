@@ -1,4 +1,4 @@
-//! Tables with aligned columns. Whatever a cell or a note contains, it takes one line.
+//! Formats tables with aligned columns. Whatever a cell or a note contains, it takes one line.
 
 use std::borrow::Cow;
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! What can be said about the ports of a spec without a cluster.
+//! Checks the ports of a spec as far as that is possible without a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

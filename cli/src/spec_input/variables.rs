@@ -1,4 +1,4 @@
-//! The flags that set the variables of a spec.
+//! Defines the flags that set the variables of a spec.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! The flags `--wait` and `--timeout`, and how a change ends with and without them.
+//! Defines the flags `--wait` and `--timeout`, and how a command ends with and without them.
 
 use std::time::Duration;
 

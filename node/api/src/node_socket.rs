@@ -1,4 +1,4 @@
-//! The socket through which children send and ask. See `docs/mailboxes.md#send-from-a-child`.
+//! Serves the socket through which children send and ask. See `docs/mailboxes.md#send-from-a-child`.
 //!
 //! ```text
 //!   child ══ connection ──► outbox: one queue for each mailbox ──► numbered writes ──► the leader

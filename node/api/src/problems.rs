@@ -1,4 +1,4 @@
-//! The one list of what is wrong in the cluster. See `docs/problems.md`.
+//! Builds the list of what is wrong in the cluster. See `docs/problems.md`.
 //!
 //! ```text
 //!   state, troubles ──► find ──► memory: beginnings, relapses ──► status, HTTP, metrics, the overview, `pando alert`

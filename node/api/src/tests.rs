@@ -1,5 +1,5 @@
-//! Tests of forwarding on one node. A test simulates the control plane, and answers for the other nodes on real
-//! connections.
+//! Tests of forwarding on one node.
+//! A test simulates the control plane, and answers for the other nodes on real connections.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -227,7 +227,7 @@ async fn a_change_in_progress_on_the_leader_times_out_only_at_the_hard_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_that_are_given_up_before_a_stalled_log_take_bounded_memory() {
+async fn abandoned_writes_take_bounded_memory_while_the_log_is_stalled() {
     let (
         api,
         ControlEnds {
@@ -260,7 +260,7 @@ async fn writes_that_are_given_up_before_a_stalled_log_take_bounded_memory() {
 }
 
 #[tokio::test]
-async fn a_transfer_whose_answers_are_lost_is_judged_by_the_elections_and_tried_at_most_twice() {
+async fn a_leadership_transfer_without_an_answer_is_judged_by_the_next_election_and_tried_at_most_twice() {
     let cases = [
         (None, &["n2"][..], "n3", None),
         (
@@ -314,7 +314,7 @@ async fn a_transfer_whose_answers_are_lost_is_judged_by_the_elections_and_tried_
 }
 
 #[tokio::test]
-async fn a_leader_that_did_not_answer_is_no_proof_of_a_transfer_to_itself() {
+async fn a_transfer_to_the_current_leader_does_not_count_as_done_if_that_leader_has_not_answered() {
     let (_, ends) = start(&Cluster::new("grove"));
     elect(&ends, Some(("n2", "n2:1")));
     let n2 = "n2".parse::<NodeName>().unwrap();
@@ -324,7 +324,7 @@ async fn a_leader_that_did_not_answer_is_no_proof_of_a_transfer_to_itself() {
 }
 
 #[tokio::test]
-async fn several_writes_are_applied_each_by_itself() {
+async fn each_write_of_a_batch_is_proposed_and_answered_separately() {
     let stop = |sequence, path: &str| {
         let change = Change::Stop(path.parse().unwrap());
         Write {

@@ -1,5 +1,5 @@
-//! Refuses a write before it enters the log if a voter has no memory for it. Once the write is in the log, every voter
-//! must apply it.
+//! Refuses a write before it enters the log if a voter has no memory for it.
+//! Once the write is in the log, every voter must apply it.
 
 mod capacities;
 
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_voter_drops_results_and_refuses_nothing_for_them() {
+    fn a_voter_short_of_memory_drops_kept_results_instead_of_refusing_new_messages() {
         let cancelled = |number: u64| {
             let cancel = Change::CancelMessage {
                 of: "/t/w".parse().unwrap(),
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_records_the_small_capacity_at_which_messages_are_refused() {
+    fn the_replicated_state_records_the_mail_capacity_that_the_memory_limit_of_a_voter_allows() {
         let mut cluster = after(vec![send(2, None), send(3, None)]);
         let capacities = |limit| Capacities::new("n1".parse().unwrap(), Memory::new(Some(limit)));
         let note = |cluster: &mut Cluster, limit| {

@@ -1,4 +1,4 @@
-//! The handle through which the rest of the node proposes commands, proves leadership and watches the replicated state.
+//! Lets the rest of the node propose commands, prove leadership and watch the replicated state.
 //!
 //! The tasks in [`crate::raft`] serve the handle, so its users never call openraft. An agent has no such handle.
 

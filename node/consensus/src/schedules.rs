@@ -1,4 +1,4 @@
-//! The leader's part of scheduled messages: it finds what is due by its wall clock, and computes the next cron times.
+//! Finds the scheduled messages that are due by the leader's wall clock, and computes the next cron times.
 
 use pando_protocol::added::OWED_TIMES;
 use pando_protocol::cron::CronTimes;

@@ -1,4 +1,5 @@
-//! The newest state that one voter can build without a leader. See `docs/backups.md#continue-from-one-voter`.
+//! Builds the newest state that a single voter can recover without a leader.
+//! See `docs/backups.md#continue-from-one-voter`.
 
 use anyhow::{Context, Result, ensure};
 use openraft::{EntryPayload, RaftLogReader};

@@ -1,4 +1,4 @@
-//! The types that configure openraft.
+//! Defines the types that configure openraft.
 
 pub mod sealed;
 

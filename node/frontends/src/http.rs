@@ -1,4 +1,4 @@
-//! The HTTP ports of a node.
+//! Serves the HTTP ports of a node.
 //!
 //! ```text
 //!   --http, any address ───────────► health and metrics

@@ -1,4 +1,4 @@
-//! The address and certificate of the client of an HTTP connection.
+//! Defines the address and certificate of the client of an HTTP connection.
 
 use std::net::SocketAddr;
 

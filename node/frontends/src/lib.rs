@@ -1,4 +1,4 @@
-//! The interfaces of a node apart from QUIC, and its monitoring.
+//! Provides the interfaces of a node apart from QUIC, and its monitoring.
 //!
 //! | Module | Subject |
 //! | --- | --- |

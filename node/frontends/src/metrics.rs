@@ -1,5 +1,5 @@
-//! The metrics for Prometheus. They are read from the replicated state at each scrape, so all voters report the same
-//! values.
+//! Exports the metrics for Prometheus.
+//! They are read from the replicated state at each scrape, so all voters report the same values.
 
 mod jobs;
 mod mail;

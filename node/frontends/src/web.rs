@@ -1,4 +1,4 @@
-//! The web page. A voter renders it from its own state, and a small script keeps it current.
+//! Serves the dashboard. A voter renders it from its own state, and a small script keeps it current.
 //!
 //! ```text
 //!   browser ── HTTP, token or certificate ──► over_http ─┐               ┌─ survey ──► pages ──► layout

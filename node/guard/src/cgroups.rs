@@ -1,4 +1,4 @@
-//! The cgroups of a node, and the limits that it can enforce.
+//! Manages the cgroups of a node, and the limits that it can enforce.
 //!
 //! ```text
 //!   the delegated cgroup ─┬─ pando-node/       launcher, node, guard, reapers and probes

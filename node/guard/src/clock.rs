@@ -1,4 +1,4 @@
-//! The clock of leases: time since the machine booted, suspended time included (`CLOCK_BOOTTIME`).
+//! Provides the clock of leases: time since the machine booted, suspended time included (`CLOCK_BOOTTIME`).
 
 use std::time::Duration;
 

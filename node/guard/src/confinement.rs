@@ -1,4 +1,4 @@
-//! The user, the limits and the secrets of a process that is about to start.
+//! Prepares the user, the limits and the secrets of a process that is about to start.
 //!
 //! The reaper prepares these settings. A user database or a disk that hangs therefore delays only this run, and no
 //! secret passes through the node.

@@ -1,5 +1,6 @@
-//! The guard's main loop. It reads the messages of node and reapers, passes them to the state machine [`GuardRules`],
-//! and carries out the resulting actions.
+//! Runs the guard's main loop.
+//! It reads the messages of node and reapers, passes them to the state machine [`GuardRules`], and carries out the
+//! resulting actions.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::OpenOptions;

@@ -1,5 +1,6 @@
-//! The lock of a data folder. The node, the guard, the reapers and the [sentinel](crate::sentinel) all hold the same
-//! lock. So a free lock proves that all of them are gone.
+//! Implements the lock of a data folder.
+//! The node, the guard, the reapers and the [sentinel](crate::sentinel) all hold the same lock. So a free lock proves
+//! that all of them are gone.
 #![expect(clippy::disallowed_methods, reason = "the lint checks the callers of `GuardLock`")]
 
 use std::fs::{self, File, OpenOptions};

@@ -1,5 +1,5 @@
-//! Marks the processes of children, so that they can be found and killed if they outlive their guard. The *mark* is a
-//! random id that is stored in the node's data folder.
+//! Marks the processes of children, so that they can be found and killed if they outlive their guard.
+//! The *mark* is a random id that is stored in the node's data folder.
 //!
 //! Every process of a child carries the mark of the node's data folder twice:
 //!

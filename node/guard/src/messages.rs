@@ -1,4 +1,4 @@
-//! The messages between node, guard and reapers. Each is one datagram on a SEQPACKET socket pair.
+//! Defines the messages between node, guard and reapers. Each is one datagram on a SEQPACKET socket pair.
 //!
 //! ```text
 //!   node ── ToGuard ───► guard ── ToReaper ───► reaper

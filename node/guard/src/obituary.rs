@@ -1,5 +1,5 @@
-//! After the death of a node, its guard reports to a voter that all children are gone. The cluster can then replace
-//! them without waiting for the lease.
+//! After the death of a node, its guard reports to a voter that all children are gone.
+//! The cluster can then replace them without waiting for the lease.
 
 use std::ffi::OsStr;
 use std::io;

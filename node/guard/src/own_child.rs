@@ -1,4 +1,4 @@
-//! A child process of the node that is known only by its id, so that the node still has it after an `exec`.
+//! Tracks a child process of the node by its id alone, so that the node can still wait for it after an `exec`.
 
 use std::io;
 use std::process::Command;

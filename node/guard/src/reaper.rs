@@ -1,5 +1,5 @@
-//! The reaper is the parent process of one run. The guard forks it, it is the subreaper of the run's whole process
-//! tree, and it exits when that tree is gone.
+//! The reaper is the parent process of one run.
+//! The guard forks it, it is the subreaper of the run's whole process tree, and it exits when that tree is gone.
 //!
 //! ```text
 //!   guard ══ socket ══ reaper ── main process ─┬─ helper

@@ -1,4 +1,4 @@
-//! Advice for the operator about a file operation that has failed.
+//! Builds advice for the operator about a file operation that has failed.
 
 use std::io;
 

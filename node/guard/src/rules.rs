@@ -1,4 +1,4 @@
-//! The guard's decisions, as a pure state machine. `step(now, event)` returns the actions for the driver.
+//! Implements the guard's decisions, as a pure state machine. `step(now, event)` returns the actions for the driver.
 //!
 //! Each session has a kill time, which the node postpones whenever its lease is renewed. At that time the guard
 //! *fences* the session: it kills the session's runs, so the cluster can safely start them elsewhere. Only the newest

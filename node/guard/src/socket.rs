@@ -1,5 +1,5 @@
-//! Sends messages and descriptors over non-blocking SEQPACKET socket pairs. A message arrives whole or not at all, and
-//! the death of the other process shows as the end of the socket.
+//! Sends messages and descriptors over non-blocking SEQPACKET socket pairs.
+//! A message arrives whole or not at all, and the death of the other process shows as the end of the socket.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;

@@ -1,5 +1,6 @@
-//! Sends the stop signal to the subprocesses of a worker, which its reaper spares. The node does that, because only it
-//! knows when the handlers have finished, and because the guard may be of an older build.
+//! Sends the stop signal to the subprocesses of a worker, which its reaper does not signal.
+//! The node does that, because only it knows when the handlers have finished, and because the guard may be of an older
+//! build.
 
 use std::collections::HashSet;
 use std::io;

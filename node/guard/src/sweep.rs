@@ -1,5 +1,5 @@
-//! Finds and kills the processes that a dead guard left behind, which is called a *sweep*. They are recognized by the
-//! [mark](crate::marks) that all processes of a node's children carry.
+//! Finds and kills the processes that a dead guard left behind, which is called a *sweep*.
+//! They are recognized by the [mark](crate::marks) that all processes of a node's children carry.
 //!
 //! No process id is stored, so a reused id or a reboot cannot make a sweep kill an unrelated process.
 

@@ -1,5 +1,5 @@
-//! The few system calls that have no safe wrapper, such as fork, exec and those for signals. This is the only unsafe
-//! code of the guard, its reapers and the launcher.
+//! Wraps the few system calls that have no safe wrapper, such as fork, exec and those for signals.
+//! This is the only unsafe code of the guard, its reapers and the launcher.
 #![allow(unsafe_code)]
 
 pub mod accounts;

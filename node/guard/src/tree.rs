@@ -1,5 +1,6 @@
-//! Kills a process tree from its root. A subreaper inherits every orphan below it. If it kills its children until it
-//! has none, no descendant is left, even one that has changed its name or its session.
+//! Kills a process tree from its root.
+//! A subreaper inherits every orphan below it. If it kills its children until it has none, no descendant is left, even
+//! one that has changed its name or its session.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -110,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_child_that_proc_hides_does_not_count_as_gone() {
+    fn a_child_process_hidden_in_procfs_does_not_count_as_gone() {
         let mut child = Command::new("true").spawn().unwrap();
         let own = rustix::process::getpid();
         let pid = Pid::from_child(&child);

@@ -1,4 +1,4 @@
-//! Helpers that end a wait at a deadline, and that end a task when the node stops.
+//! Provides helpers that end a wait at a deadline, and that end a task when the node stops.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;

@@ -1,5 +1,5 @@
-//! The addresses of the voters, as this node knows them. They come from the configuration at first, and later from the
-//! leader.
+//! Holds the addresses of the voters, as this node knows them.
+//! They come from the configuration at first, and later from the leader.
 //!
 //! ```text
 //!   --voters ──┐                           ┌──► runner: where to send beats    guard: where to send obituaries

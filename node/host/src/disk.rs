@@ -1,4 +1,4 @@
-//! The disk of a node's data folder: how slow and how full it is, and what to advise if it refuses a write.
+//! Tracks how slow and how full the disk of the data folder is, and gives advice if it refuses a write.
 //!
 //! Any file operation can hang for minutes. It therefore runs on `DiskThreads` or on a thread of its own, and never on
 //! a thread that serves anything else. `node/clippy.toml` enforces that.

@@ -1,4 +1,4 @@
-//! The services that all parts of a node use: threads, disk, memory and connections.
+//! Provides the services that all parts of a node use: threads, disk, memory and connections.
 //!
 //! | Module | Subject |
 //! | --- | --- |

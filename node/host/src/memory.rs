@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_holds_a_sixteenth_of_the_limit_and_does_not_touch_the_others() {
+    fn each_memory_budget_is_a_sixteenth_of_the_limit_and_independent_of_the_other_budgets() {
         let memory = Memory::new(Some(128 << 20));
         let first = memory.reserve(Share::Answers, 7 << 20).unwrap();
         let _second = memory.reserve(Share::Answers, 1 << 20).unwrap();

@@ -1,5 +1,5 @@
-//! The calls between nodes that are not part of Raft. They are addressed to the leader, or to the node that runs a
-//! child.
+//! Defines the calls between nodes that are not part of Raft.
+//! They are addressed to the leader, or to the node that runs a child.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,4 +1,4 @@
-//! The hooks through which the simulator replaces the threads and the sockets of nodes.
+//! Provides the hooks through which the simulator replaces the threads and the sockets of nodes.
 //!
 //! A shipped node never calls [`install`]. The simulator runs many nodes on one thread, and knows which of them is
 //! asking.

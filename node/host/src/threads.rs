@@ -1,5 +1,5 @@
-//! The threads of a node and their priorities. Work that grows with the data never runs on a thread that keeps leases
-//! alive.
+//! Manages the threads of a node and their priorities.
+//! Work that grows with the data never runs on a thread that keeps leases alive.
 //!
 //! | thread | nice | what it does |
 //! | --- | --- | --- |
@@ -342,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_tasks_of_the_only_thread_go_on_during_a_long_step() {
+    fn a_blocking_call_does_not_stall_the_other_tasks_of_a_runtime_with_one_thread() {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .build()

@@ -1,4 +1,4 @@
-//! The errors that end a runner.
+//! Defines the errors that end a runner.
 
 use std::io;
 use std::path::PathBuf;

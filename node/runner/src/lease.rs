@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn an_extension_counts_only_for_beats_after_its_confirmation_and_is_withdrawn_only_after_they_have_run_out() {
+    fn a_longer_lease_applies_only_once_confirmed_and_is_withdrawn_only_after_its_renewals_have_expired() {
         let mut lease = Lease::granted(TIMES, Duration::ZERO, at(0));
         lease.extend(Some(LONG));
         assert_eq!(lease.due_report(), Some(LONG));
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_the_operator_has_set_is_reported_in_place_of_a_grown_one() {
+    fn a_node_with_a_fixed_lease_ignores_a_longer_granted_lease_and_reports_that_it_uses_its_own() {
         let lease = Lease::granted(
             LeaseTimes {
                 may_grow: false,

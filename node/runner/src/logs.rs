@@ -1,4 +1,4 @@
-//! The output of children on this node's disk.
+//! Manages the output of children on this node's disk.
 //!
 //! ```text
 //!   pipes ──► capture ──► writer ──► file ──► cursor (one child) ──► reader (all children of a request)

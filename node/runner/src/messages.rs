@@ -1,4 +1,4 @@
-//! The messages inside the runner. There is one type for each direction.
+//! Defines the messages inside the runner. There is one type for each direction.
 //!
 //! ```text
 //!   session ── ChildOrder ──► children ◄── RunReport ── the tasks of a run: output, readiness, worker

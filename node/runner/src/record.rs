@@ -1,6 +1,7 @@
-//! Records on disk the sessions under which processes of this node may still run. After a restart, the node takes the
-//! guard's lock and kills any leftover processes. It can then tell the cluster that these sessions are over, provided
-//! that it runs in the same [`ProcessScope`] (boot, lock file, PID namespace and user) as before.
+//! Records on disk the sessions under which processes of this node may still run.
+//! After a restart, the node takes the guard's lock and kills any leftover processes. It can then tell the cluster that
+//! these sessions are over, provided that it runs in the same [`ProcessScope`] (boot, lock file, PID namespace and
+//! user) as before.
 //!
 //! The file has one line for each session. A line holds the session id, the scope, and `stopped` if a shutdown has
 //! stopped all children. Lines in an older format have no scope, and are ignored.
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_original_data_folder_proves_that_old_processes_are_gone() {
+    async fn a_copy_of_a_data_folder_does_not_prove_that_the_old_processes_are_gone_but_the_original_does() {
         let folder = tempfile::tempdir().unwrap();
         let copy = tempfile::tempdir().unwrap();
         let (lock, mut record) = taken(folder.path());
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_folder_whose_lock_file_was_replaced_proves_nothing() {
+    async fn a_data_folder_with_a_replaced_lock_file_does_not_prove_that_old_processes_are_gone() {
         let folder = tempfile::tempdir().unwrap();
         let (_held, mut record) = taken(folder.path());
         record.begin(SessionId(3), &BTreeSet::new());
@@ -350,7 +351,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn unproven_sessions_keep_their_scope_through_further_restarts() {
+    async fn a_session_not_proven_over_remembers_the_machine_user_and_lock_it_ran_under_across_restarts() {
         let folder = tempfile::tempdir().unwrap();
         let open = |scope: &str| SessionRecord::open(folder.path(), scope.parse().unwrap()).unwrap();
         let with_machine = format!("c,8,77,1,0,{}", "f".repeat(32));
@@ -373,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_line_proves_nothing_and_spoils_no_other() {
+    fn a_damaged_line_in_the_session_record_is_skipped_and_the_other_lines_are_read() {
         let folder = tempfile::tempdir().unwrap();
         let scope = example_scope().encode();
         let scope = scope.as_bytes();

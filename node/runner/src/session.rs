@@ -1,5 +1,5 @@
-//! The main loop of the runner, the part of a node that starts and stops children. It either asks the cluster for a
-//! session or holds one.
+//! Runs the main loop of the runner, the part of a node that starts and stops children.
+//! It either asks the cluster for a session or holds one.
 //!
 //! ```text
 //!   Asking ── a session is granted ──► Held ── starts and stops processes

@@ -1,5 +1,5 @@
-//! Buffers the input and output of attached tasks. These are one-off processes whose standard streams are connected to
-//! a client.
+//! Buffers the input and output of attached tasks.
+//! These are one-off processes whose standard streams are connected to a client.
 //!
 //! ```text
 //!   client ── Write, Close ──► pipe ──► task ──► pipes ──► capture ──► log
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_repeated_request_passes_no_byte_on_twice() {
+    async fn a_retried_write_to_the_input_of_a_task_does_not_duplicate_bytes() {
         let board = TaskBoard::default();
         let (output, stdin) = board
             .open(&"/t/a".parse().unwrap(), Incarnation(1), IDLE_TIMEOUT)

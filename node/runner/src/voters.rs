@@ -1,5 +1,5 @@
-//! The streams to the voters. Each voter has one task, which connects, sends the runner's messages and passes on the
-//! voter's messages.
+//! Manages the streams to the voters.
+//! Each voter has one task, which connects, sends the runner's messages and passes on the voter's messages.
 //!
 //! ```text
 //!   runner ──► [beats]                  ══ Lease ═══╗

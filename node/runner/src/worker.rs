@@ -1,4 +1,4 @@
-//! The connection to one run of a worker.
+//! Manages the connection to one run of a worker.
 //!
 //! ```text
 //!   run table ── begun, deliveries, stop, ended ──► [WorkerTask: WorkerState] ══ socket ══ worker

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_is_ignored_if_it_has_a_value_and_no_flag_reads_it() {
+    fn a_nonempty_pando_node_variable_that_no_flag_reads_is_reported_as_ignored() {
         assert_eq!(ignored(&[("PANDO_NODE_SLOT", "5")]), 1);
         assert_eq!(
             ignored(&[("PANDO_NODE_SLOTS", "5"), ("PANDO_NODE_SLOT", " "), ("HOME", "/")]),

@@ -1,4 +1,4 @@
-//! Parsers for the values of single flags. They ignore blanks around a value.
+//! Parses the values of single flags. Each parser ignores blanks around a value.
 
 use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::PathBuf;
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_memory_limit_is_taken_as_people_write_it() {
+    fn a_memory_limit_accepts_common_unit_spellings_and_refuses_implausible_values() {
         for text in ["512", "512MiB", "512m", " 512 MB", "512Mi", "0.5G", "536870912B"] {
             assert_eq!(memory(text), Ok(512 << 20), "{text}");
         }

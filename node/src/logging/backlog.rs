@@ -1,4 +1,4 @@
-//! The lines of the node's own log that wait to be written. Adding a line never waits for the output.
+//! Holds the lines of the node's own log that wait to be written. Adding a line never waits for the output.
 
 use std::io::{self, Write};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! The ways to ask a node to shut down: SIGTERM, SIGINT, an upgrade, and optionally the end of standard input.
+//! Handles the ways to ask a node to shut down: SIGTERM, SIGINT, an upgrade, and optionally the end of standard input.
 
 use std::time::Duration;
 

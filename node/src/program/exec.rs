@@ -1,4 +1,5 @@
-//! Carries a handover through `exec`. The state is in a file in memory, which an environment variable names.
+//! Replaces the program of the node with `exec` during a handover.
+//! The state is in a file in memory, which an environment variable names.
 
 use std::convert::Infallible;
 use std::fs::File;

@@ -1,4 +1,5 @@
-//! Backups: a state without its nodes, cut into pieces that fit into log entries. See `docs/design.md#backups`.
+//! Makes a backup, which is a state without its nodes, cut into pieces that fit into log entries.
+//! See `docs/design.md#backups`.
 //!
 //! ```text
 //!   state ──► portable ──► pieces ──► file ──► log of another cluster ──► UnfinishedRestore ──► state

@@ -1,4 +1,4 @@
-//! Helpers for the invariant checks in `tests/rules_harness/src/invariants.rs`. A node never calls them.
+//! Provides helpers for the invariant checks in `tests/rules_harness/src/invariants.rs`. A node never calls them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The commands of the state machine, their outcomes, and the events that they cause.
+//! Defines the commands of the state machine, their outcomes, and the events that they cause.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

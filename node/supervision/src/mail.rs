@@ -1,4 +1,5 @@
-//! The rules for mailboxes: how messages are sent, delivered, settled and retried. See `docs/design.md#mailboxes`.
+//! Defines the rules for mailboxes: how messages are sent, delivered, settled and retried.
+//! See `docs/design.md#mailboxes`.
 //!
 //! ```text
 //!   sending ──► queue ──► delivery ──► (worker) ──► results ──► done: replies, ids

@@ -1,4 +1,4 @@
-//! Nodes: how they join, report, shut down, get drained and get lost.
+//! Decides what happens when nodes join, report, shut down, are drained or are lost.
 
 pub mod cut_off;
 pub mod desired;

@@ -1,4 +1,4 @@
-//! Read-only views of the state for users, such as the rows of `pando tree` and the text of `pando explain`.
+//! Provides read-only views of the state for users, such as the rows of `pando tree` and the text of `pando explain`.
 
 mod avoided;
 mod deploys;

@@ -1,4 +1,4 @@
-//! The replicated state, its indexes, and the queries that several groups of rules share.
+//! Defines the replicated state, its indexes, and the queries that several groups of rules share.
 
 mod abilities;
 pub(crate) mod agenda;

@@ -1,4 +1,4 @@
-//! Supervision trees: specs, supervisors, restart strategies and the commands of operators.
+//! Implements supervision trees: specs, supervisors, restart strategies and the commands of operators.
 
 pub mod archives;
 pub(crate) mod awaited_jobs;

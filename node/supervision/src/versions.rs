@@ -1,4 +1,4 @@
-//! The table of the changes of the rules, and the version that each command needs.
+//! Defines the table of the changes of the rules, and the version that each command needs.
 //!
 //! Voters of different builds apply the same log, and must reach the same state. So each change of behavior has a
 //! [`RuleChange`] here, and the code asks for it with [`Cluster::follows`]. A released change keeps its version forever.

@@ -1,4 +1,5 @@
-//! What a node records about its own work. Other crates fill these records, and `pando-node-frontends` shows them.
+//! Records traces and samples of a node's own work.
+//! Other crates fill these records, and `pando-node-frontends` shows them.
 //!
 //! | Module | Subject |
 //! | --- | --- |

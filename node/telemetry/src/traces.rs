@@ -1,5 +1,6 @@
-//! OpenTelemetry traces. One kind follows an applied spec until its last child is ready. The other follows a message
-//! from its `send` through all attempts to its end.
+//! Records OpenTelemetry traces.
+//! One kind follows an applied spec until its last child is ready. The other follows a message from its `send` through
+//! all attempts to its end.
 //!
 //! ```text
 //!   made in                     span

@@ -1,4 +1,4 @@
-//! The samples of the last hour, from which the dashboard draws its plots.
+//! Holds the samples of the last hour, from which the dashboard draws its plots.
 //!
 //! Each voter keeps its own record in memory. A series exists only while it has a value other than 0, so idle mailboxes
 //! and children that never restart take no room.
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_voter_takes_only_the_slots_that_it_lacks() {
+    fn a_restarted_voter_copies_only_its_missing_samples_from_another_voter() {
         let mut own = record(NOW..=NOW, 1);
         own.fill_from(record(NOW - 1_000..=NOW, 2));
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Tries the addresses of a host side by side.
+//! Connects to the addresses of a host concurrently, and takes the first that answers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_address_costs_only_its_head_start() {
+    async fn the_next_address_of_a_host_is_tried_after_a_short_delay_if_the_first_does_not_answer() {
         // The port says after how many milliseconds the attempt ends. Odd ports fail.
         let attempt = |address: SocketAddr| async move {
             sleep(Duration::from_millis(address.port().into())).await;

@@ -1,5 +1,5 @@
-//! Batches the messages that several callers send at the same time. The writes that arrive while requests are in
-//! progress form the next request.
+//! Batches the messages that several callers send at the same time.
+//! The writes that arrive while requests are in progress form the next request.
 //!
 //! ```text
 //!   a permit is free ──► yield ──► take the waiting writes ──► Call::Writes ──► pass each caller its answer

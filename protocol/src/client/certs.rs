@@ -1,4 +1,4 @@
-//! A cluster's own CA and the certificates that it issues, for `pando certs` and `pando dev`.
+//! Implements a cluster's own CA and the certificates that it issues, for `pando certs` and `pando dev`.
 //!
 //! A CA is valid for ten years. By default, the certificate of a node lasts as long as its CA, because its end would stop
 //! a cluster that nobody watches. That of a client lasts one year, which limits the harm of a leaked key. All are valid

@@ -1,5 +1,5 @@
-//! Decides how long a client waits for one answer. The client keeps waiting past its usual time limit while the node
-//! shows signs of life.
+//! Decides how long a client waits for one answer.
+//! The client keeps waiting past its usual time limit while the node shows signs of life.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Why a client has no reply.
+//! Defines the errors that explain why a client has no reply.
 
 use std::time::Duration;
 

@@ -391,7 +391,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_come_out_whole_however_they_come_in() {
+    fn frames_are_reassembled_from_chunks_of_any_size() {
         let frames = [codec::frame(&"first").unwrap(), codec::frame(&"second").unwrap()].concat();
         for size in 1..frames.len() {
             let mut buffer = FrameBuffer::default();

@@ -1,4 +1,4 @@
-//! The identity of a process. Its certificate gives it a name and a role in the cluster whose CA signed it.
+//! Defines the identity of a process. Its certificate gives it a name and a role in the cluster whose CA signed it.
 //!
 //! ```text
 //!   ca.pem cert.pem key.pem ──► IdentityFiles ──► Identity ──► TLS configurations      certificate of a peer ──► PeerName

@@ -1,4 +1,4 @@
-//! The answer to a request that returns a stream of items.
+//! Defines the answer to a request that returns a stream of items.
 
 use quinn::Connection;
 

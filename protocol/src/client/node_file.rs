@@ -1,4 +1,4 @@
-//! The file that `pando setup` writes for a node, and that `pando-node setup` reads: settings, then three blocks of PEM.
+//! Defines the file that `pando setup` writes and `pando-node setup` reads: settings, then three blocks of PEM.
 
 use std::fmt;
 

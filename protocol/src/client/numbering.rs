@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_change_goes_alone_and_others_overlap() {
+    async fn a_client_waits_for_the_answer_to_its_first_change_before_it_sends_changes_concurrently() {
         let numbering = Numbering::new(ClientId(7));
         let none = || Err(ClientError::Unusable("no other id is needed".into()));
         let mut first = numbering.next(none).await;

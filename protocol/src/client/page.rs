@@ -1,4 +1,4 @@
-//! Requests for the web page, and their translation from and to HTTP.
+//! Defines requests for the web page, and their translation from and to HTTP.
 //!
 //! A browser talks either to a node or to `pando dashboard`. Both use this module, so both make the same checks and
 //! send the same headers. To fetch a page from a node, a client sends a [`PageRequest`] on a stream of

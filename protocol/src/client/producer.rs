@@ -1,5 +1,5 @@
-//! Sends many messages to one mailbox, in order. Messages that are submitted while a request is in flight are sent
-//! together in the next request.
+//! Sends many messages to one mailbox, in order.
+//! Messages that are submitted while a request is in flight are sent together in the next request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -168,7 +168,7 @@ mod tests {
     use crate::types::mail::Known;
 
     #[test]
-    fn new_messages_are_numbered_in_order_around_those_that_were_known() {
+    fn receipts_number_new_messages_consecutively_and_give_duplicates_their_earlier_numbers() {
         let known = vec![Known { index: 1, number: 3 }, Known { index: 3, number: 11 }];
         let numbers: Vec<_> = receipts(Sent {
             first: 10,
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_takes_what_fits_and_at_least_one() {
+    fn a_request_takes_as_many_messages_as_fit_and_always_at_least_one() {
         let waiting = |bytes: &[usize]| -> Vec<Waiting> {
             let one = |bytes: &usize| Waiting {
                 message: NewMessage::of(vec![0; *bytes]),

@@ -1,4 +1,4 @@
-//! Pando's use of QUIC: endpoints, their timeouts, dialling, and descriptions of lost connections.
+//! Sets up QUIC endpoints and their timeouts, dials nodes, and describes lost connections.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

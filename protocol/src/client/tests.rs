@@ -432,7 +432,7 @@ fn describe_error(lost: quinn::ConnectionError) -> String {
 }
 
 #[tokio::test]
-async fn an_admin_cannot_stand_in_for_a_node() {
+async fn a_client_refuses_a_server_that_presents_an_admin_certificate() {
     let folder = TempDir::new().unwrap();
     let impostor = identity(folder.path(), "bob", Role::Admin);
     let endpoint = quic::bind(&impostor, "127.0.0.1:0".parse().unwrap(), &Tuning::lan())
@@ -810,7 +810,7 @@ fn slow_node(folder: &Path, takes: Duration, hangs: bool) -> FakeNode {
 }
 
 #[tokio::test]
-async fn a_patient_change_outlasts_its_limit_only_while_its_node_is_alive_and_never_its_hard_limit() {
+async fn a_slow_change_may_exceed_its_timeout_while_the_node_responds_but_never_its_hard_limit() {
     let folder = TempDir::new().unwrap();
     let limit = Duration::from_secs(2);
     let takes = Duration::from_secs(9);

@@ -1,5 +1,4 @@
-//! Pando's use of TLS: version 1.3 only, certificates of the cluster's CA on both sides, and the protocol version in
-//! ALPN.
+//! Configures TLS 1.3 with certificates of the cluster's CA on both sides, and the protocol version in ALPN.
 //!
 //! Each configuration names its crypto provider. None uses the process-wide default of rustls, which another library
 //! could have set.

@@ -1,5 +1,6 @@
-//! Finds the cause of syntax errors that come from pasting or saving: invisible characters, typographic quotes and code
-//! fences. The parser's own errors would describe only the symptoms.
+//! Finds the cause of syntax errors that come from pasting or saving.
+//! Such causes are invisible characters, typographic quotes and code fences. The parser's own errors would describe
+//! only the symptoms.
 
 use super::invisible::{describe, is_invisible};
 use super::mistake::RawMistake;

@@ -1,5 +1,6 @@
-//! Computes the times of a cron expression in a time zone. The replicated state machine must not use this module,
-//! because time zone data differs between machines, and voters would reach different states.
+//! Computes the times of a cron expression in a time zone.
+//! The replicated state machine must not use this module, because time zone data differs between machines, and voters
+//! would reach different states.
 
 use croner::parser::{CronParser, FixedTimeRule, Year};
 use croner::{Cron, YEAR_UPPER_LIMIT};

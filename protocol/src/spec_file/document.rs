@@ -1,4 +1,4 @@
-//! The document model that TOML and JSON share. Every key and value records its position in the text.
+//! Defines the document model that TOML and JSON share. Every key and value records its position in the text.
 
 use std::ops::Range;
 

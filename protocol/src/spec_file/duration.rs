@@ -1,4 +1,4 @@
-//! Durations as people write them: `50ms`, `1.5s`, `5min`, `1h30m`, `7d`.
+//! Parses durations as people write them: `50ms`, `1.5s`, `5min`, `1h30m`, `7d`.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Advice for unknown keys in a spec file. It covers the keys of tools such as systemd and Compose, and the placeholder
-//! `hidden`, which `pando spec` prints in place of a secret.
+//! Builds advice for unknown keys in a spec file.
+//! It covers the keys of tools such as systemd and Compose, and the placeholder `hidden`, which `pando spec` prints in
+//! place of a secret.
 
 /// Translates a key of systemd, Compose, Nomad or Kubernetes into Pando's key, such as `replicas` into `count`. Returns
 /// `None` unless the result is among the `known` keys.

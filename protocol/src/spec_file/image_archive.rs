@@ -1,4 +1,4 @@
-//! The canonical archive of an image, which depends only on its layers and its configuration.
+//! Builds the canonical archive of an image, which depends only on its layers and its configuration.
 //!
 //! The archive has the layout of `docker save`: first the layers in their order, then the JSON files. It has no times
 //! and no tags. **Its bytes must never change,** because that would restart every container at the next apply.

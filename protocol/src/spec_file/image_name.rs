@@ -1,4 +1,4 @@
-//! The name of an image in a registry.
+//! Parses the name of an image in a registry.
 
 use std::net::IpAddr;
 use std::str::FromStr;

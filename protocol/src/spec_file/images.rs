@@ -1,4 +1,4 @@
-//! What a client needs to know about the images of a spec before it sends them.
+//! Finds what a client must know about the container images of a spec before it sends them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

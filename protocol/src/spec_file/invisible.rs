@@ -1,4 +1,4 @@
-//! Characters that an editor does not show. Error messages give their code points instead of printing them.
+//! Recognizes characters that an editor does not show. Error messages give their code points instead of printing them.
 
 /// Whether a character has no shape of its own: controls, unusual blanks, joiners and marks of writing direction.
 pub(super) fn is_invisible(c: char) -> bool {

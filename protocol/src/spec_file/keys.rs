@@ -1,5 +1,5 @@
-//! The lists of all spec keys. Each entry both allows a key and says how its value is read, so a key cannot be accepted
-//! and then ignored.
+//! Lists all spec keys.
+//! Each entry both allows a key and says how its value is read, so a key cannot be accepted and then ignored.
 //!
 //! To add a key, add its field to the spec and one entry here. If a new method of `SpecReader` reads its value, also
 //! give that method a JSON type in `schema.rs`.

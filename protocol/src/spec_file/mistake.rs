@@ -1,4 +1,4 @@
-//! A mistake with its position, as it is shown to the user.
+//! Defines a mistake with its position, as it is shown to the user.
 
 use std::fmt;
 
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_word_and_what_was_expected_follow() {
+    fn an_error_suggests_the_closest_known_word_and_then_lists_the_expected_words() {
         let finding = |nearest: Option<&str>| RawMistake {
             nearest: nearest.map(Into::into),
             expected: Some("a or b".into()),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_long_line_only_the_surroundings_are_shown() {
+    fn an_error_in_a_long_line_shows_only_the_text_around_it() {
         let text = format!("{}WORD{}", "x".repeat(1_000), "y".repeat(1_000));
         let shown = only(&text, 1_000..1_004).to_string();
         let lines: Vec<&str> = shown.lines().collect();

@@ -1,5 +1,5 @@
-//! Cuts a large file, or a tar archive of a folder, into pieces for upload. Together, these pieces are a package. Only
-//! one piece is in memory at a time.
+//! Cuts a large file, or a tar archive of a folder, into pieces for upload.
+//! Together, these pieces are a package. Only one piece is in memory at a time.
 //!
 //! The cuts in an archive depend on the names of the files and on offsets within each file. A change to one file
 //! therefore changes only the pieces around it, and the other pieces need not be uploaded again. Each large layer of an

@@ -1,5 +1,5 @@
-//! Records the position of each key in the file, so that mistakes from
-//! [`TreeSpec::check`](crate::spec::TreeSpec::check) can point to it.
+//! Records the position of each key in a spec file.
+//! Mistakes from [`TreeSpec::check`](crate::spec::TreeSpec::check) can then point to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

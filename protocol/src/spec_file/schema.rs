@@ -1,5 +1,5 @@
-//! Describes spec files as JSON schemas. The schemas are built from the same lists of keys as the parser, so they
-//! cannot miss a key.
+//! Describes spec files as JSON schemas.
+//! The schemas are built from the same lists of keys as the parser, so they cannot miss a key.
 
 use std::collections::BTreeMap;
 

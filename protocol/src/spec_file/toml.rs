@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn each_line_has_its_first_syntax_error() {
+    fn only_the_first_syntax_error_of_each_line_is_reported() {
         let findings = parse("a = \nb = 1\nc = \"x\nb = 2\n").unwrap_err();
         let whats: Vec<&str> = findings.iter().map(|finding| finding.what.as_str()).collect();
         assert_eq!(findings.len(), 3, "{whats:?}");

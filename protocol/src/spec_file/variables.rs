@@ -1,4 +1,4 @@
-//! The key `variables`, and the references `${var.NAME}` to them.
+//! Parses the key `variables`, and the references `${var.NAME}` to them.
 //!
 //! Variables are substituted into strings after the file is parsed, and the result is not searched for references
 //! again. A value can therefore never change the structure of the spec. If a spec has no key `variables`, nothing is

@@ -1,4 +1,4 @@
-//! From a document to the spec of a tree: supervisors and their children.
+//! Builds the spec of a tree, with its supervisors and children, from a parsed TOML or JSON document.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

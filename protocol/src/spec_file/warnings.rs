@@ -1,5 +1,4 @@
-//! Warnings about a valid spec that are computed here because they need the list of allowed spec keys, or the content
-//! of the files that the spec names.
+//! Computes the warnings about a valid spec that need the list of spec keys, or the files that the spec names.
 
 use super::SpecBundle;
 use super::keys::is_member_key;

@@ -1,5 +1,5 @@
-//! Writes a spec as TOML or JSON that parses back to the same spec. Also lists the values that differ between two
-//! specs.
+//! Writes a spec as TOML or JSON that parses back to the same spec.
+//! Also lists the values that differ between two specs.
 
 mod members;
 

@@ -1,5 +1,5 @@
-//! Lists the fields, spec keys and commands that later releases added, each with the version of the rules that
-//! introduced it. The rules are Pando's replicated state machine.
+//! Lists the fields, spec keys and commands that later releases added, each with its version of the rules.
+//! The rules are Pando's replicated state machine.
 //!
 //! This module re-exports the table in `types/codec/table.rs`, which explains how to add a field. It also has the
 //! functions that find out which version a whole request needs.

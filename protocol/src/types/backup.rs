@@ -1,4 +1,4 @@
-//! What a backup consists of, and the steps that restore it. See `docs/backups.md`.
+//! Defines what a backup consists of, and the steps that restore it. See `docs/backups.md`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

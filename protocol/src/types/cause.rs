@@ -1,5 +1,5 @@
-//! How a run ended, and why a child or supervisor is down. The replicated state stores these causes. See
-//! `docs/design.md#endings-and-budgets`.
+//! Describes how a run ended, and why a child or supervisor is down.
+//! The replicated state stores these causes. See `docs/design.md#endings-and-budgets`.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The checksum by which a spec names a file.
+//! Defines the checksum by which a spec names a file.
 
 use std::fmt;
 use std::str::FromStr;

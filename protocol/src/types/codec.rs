@@ -1,4 +1,5 @@
-//! The codec that turns values into bytes and back, for the network and the disk. Nothing else in Pando uses bincode.
+//! Implements the codec that turns values into bytes and back, for the network and the disk.
+//! Nothing else in Pando uses bincode.
 //!
 //! ```text
 //!   frame = length (u32, little endian) | body          body = version byte | bincode(value) | appendix, in version 2
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_that_grow_in_memory_are_refused_beyond_the_factor() {
+    fn input_that_would_take_far_more_memory_decoded_than_encoded_is_refused() {
         // An empty string takes one byte when encoded, but 24 bytes in memory.
         let texts = |count| encode::<1024>(&vec![String::new(); count]).unwrap();
         assert_eq!(decode::<Vec<String>, 1024>(&texts(100)).unwrap().len(), 100);
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn every_shape_of_serde_comes_back_equal() {
+    fn every_serde_data_type_round_trips() {
         #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
         enum Shape {
             Unit,

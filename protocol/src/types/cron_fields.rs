@@ -1,4 +1,4 @@
-//! The names and ranges of the fields of a cron expression, for use in errors and warnings.
+//! Defines the names and ranges of the fields of a cron expression, for use in errors and warnings.
 
 /// One field, with its lowest and its highest value.
 pub(crate) struct CronField {

@@ -1,4 +1,4 @@
-//! Planned moves of children, and the progress of a deployment. See `docs/rolling-updates.md`.
+//! Defines planned moves of children, and the progress of a deployment. See `docs/rolling-updates.md`.
 
 use std::sync::Arc;
 use std::time::Duration;

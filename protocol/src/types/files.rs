@@ -1,4 +1,4 @@
-//! The files that a spec gives to its children, and the requests that move their content. See `docs/files.md`.
+//! Defines the files that a spec gives to its children, and the requests that move their content. See `docs/files.md`.
 //!
 //! A spec holds only names, modes and checksums. The content never enters the Raft log.
 

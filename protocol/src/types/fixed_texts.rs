@@ -1,4 +1,4 @@
-//! The texts that Pando searches in its own sentences, and the only code that searches them.
+//! Defines the phrases that Pando searches for in its own messages, and the only code that searches for them.
 //!
 //! Released types such as [`Cause`] and [`Rejection::WrongState`] cannot gain a field, so some facts exist only as
 //! words. Older programs send and expect these words, and the replicated state holds many of them. So they are part of

@@ -1,5 +1,5 @@
-//! Golden files for tests. They record the bytes of every type that is sent or stored, so that each build can read what
-//! another one wrote.
+//! Provides golden files for tests.
+//! They record the bytes of every type that is sent or stored, so that each build can read what another one wrote.
 //!
 //! ```text
 //!   samples ──codec──► bytes   must equal the lines of v1/Call.hex, which has one line for each sample

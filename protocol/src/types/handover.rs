@@ -1,4 +1,5 @@
-//! The upgrade of a node in place, during which its children keep running. See `docs/upgrading.md`.
+//! Defines the types for the upgrade of a node in place, during which its children keep running.
+//! See `docs/upgrading.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

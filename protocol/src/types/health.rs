@@ -1,4 +1,4 @@
-//! The one word for the health of a member, which every screen shows. See `docs/concepts.md#health`.
+//! Defines the one word for the health of a member, which every screen shows. See `docs/concepts.md#health`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Times and amounts as people read and type them.
+//! Formats and parses times and amounts for people.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The names and numbers that identify nodes, trees, children, runs and clients.
+//! Defines the names and numbers that identify nodes, trees, children, runs and clients.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sibling_whose_name_begins_alike_is_not_within() {
+    fn a_path_is_not_within_a_sibling_whose_name_is_its_prefix() {
         let shop: Path = "/shop".parse().unwrap();
         assert!("/shop/web".parse::<Path>().unwrap().is_within(&shop));
         assert!(!"/shop2/web".parse::<Path>().unwrap().is_within(&shop));

@@ -1,4 +1,5 @@
-//! Checks for text that people type or save: addresses, paths and encodings. Nodes and the command line share them.
+//! Provides checks for text that people type or save: addresses, paths and encodings.
+//! Nodes and the command line share them.
 
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,5 @@
-//! Jobs: children that run to their end, once or at the times of a cron expression. See `docs/jobs.md`.
+//! Defines the types for jobs, which are children that run to their end, once or on a cron schedule.
+//! See `docs/jobs.md`.
 
 use serde::{Deserialize, Serialize};
 

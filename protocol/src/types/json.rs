@@ -1,5 +1,5 @@
-//! The JSON types that `--output json` and the HTTP API share. A type is defined here only if its JSON differs from the
-//! struct that nodes send.
+//! Defines the JSON types that `--output json` and the HTTP API share.
+//! A type is defined here only if its JSON differs from the struct that nodes send.
 
 mod health;
 

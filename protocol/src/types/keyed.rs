@@ -1,4 +1,4 @@
-//! Keys, their state, and follow-up messages. See `docs/mailboxes.md#keys-and-state`.
+//! Defines keys, their state, and follow-up messages. See `docs/mailboxes.md#keys-and-state`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The data that a child with `place.stay` stops using because of a change. See `docs/data.md`.
+//! Defines the data that a child with `place.stay` stops using because of a change. See `docs/data.md`.
 
 use std::fmt;
 

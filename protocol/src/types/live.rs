@@ -1,5 +1,5 @@
-//! The status and the resource usage of a running child. They change too often to be stored in the Raft log, so only
-//! the child's node has them.
+//! Defines the status and the resource usage of a running child.
+//! They change too often to be stored in the Raft log, so only the child's node has them.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Which log lines a client asks for, and how a broken stream of them resumes without gaps or repetitions.
+//! Defines which log lines a client asks for, and how a broken stream resumes without gaps or repetitions.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

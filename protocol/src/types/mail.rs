@@ -1,4 +1,4 @@
-//! Messages for workers: how they are sent, delivered, acknowledged and shown. See `docs/design.md#mailboxes`.
+//! Defines how messages for workers are sent, delivered, acknowledged and shown. See `docs/design.md#mailboxes`.
 //!
 //! ```text
 //!   sender ── NewMessage ──► mailbox ── Hand ──► runner ── worker::ToWorker ──► worker

@@ -1,4 +1,4 @@
-//! The requests that clients send to a node, and its answers.
+//! Defines the requests that clients send to a node, and its answers.
 //!
 //! The node decides which role may send which request, in `node/api/src/auth/permissions.rs`.
 //!

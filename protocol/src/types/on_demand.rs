@@ -1,4 +1,4 @@
-//! Children that start on request: dynamic children, which are spawned from a template in the spec, and one-off tasks.
+//! Defines the types for children that start on request: those spawned from a template, and one-off tasks.
 //! See `docs/on-demand.md`.
 
 use std::collections::BTreeMap;

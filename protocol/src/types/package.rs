@@ -1,4 +1,5 @@
-//! Large files, whole folders, archives and container images. See `docs/files.md` and `docs/containers.md`.
+//! Defines packages, which carry large files, whole folders, archives and container images.
+//! See `docs/files.md` and `docs/containers.md`.
 //!
 //! Each such package is one stream of bytes that is cut into pieces. The pieces are stored and fetched like the small
 //! files of a spec.

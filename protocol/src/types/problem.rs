@@ -1,4 +1,4 @@
-//! What is wrong in a cluster. See `docs/problems.md`.
+//! Defines a problem, which is something that Pando finds wrong in a cluster. See `docs/problems.md`.
 
 use std::fmt::Display;
 

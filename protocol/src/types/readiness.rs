@@ -1,5 +1,5 @@
-//! Decides when a client that waits for a tree to get ready can stop waiting. The command line and the HTTP API share
-//! this logic.
+//! Decides when a client that waits for a tree to get ready can stop waiting.
+//! The command line and the HTTP API share this logic.
 
 use std::time::Duration;
 

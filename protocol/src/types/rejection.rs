@@ -1,4 +1,4 @@
-//! The reasons for which a request is refused. People read their texts, and programs act on their variants.
+//! Defines the reasons for which a request is refused. People read their texts, and programs act on their variants.
 
 use std::time::Duration;
 

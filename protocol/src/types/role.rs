@@ -1,4 +1,4 @@
-//! The roles in certificates. The node that gets a request decides what each role may do.
+//! Defines the roles in certificates. The node that gets a request decides what each role may do.
 
 use std::fmt;
 

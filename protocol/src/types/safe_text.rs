@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_cannot_leave_its_line() {
+    fn line_breaks_and_control_characters_are_replaced_so_that_text_stays_on_one_line() {
         for (text, shown) in [
             ("größe\t日本 👩\u{200d}💻", "größe\t日本 👩\u{200d}💻"),
             ("a\r\nb\nc\rd\r\n", "a ⏎ b ⏎ c ⏎ d"),
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_quick_test_finds_every_unsafe_character() {
+    fn the_fast_check_for_plain_text_detects_every_unsafe_character() {
         for c in ('\0'..='\u{ffff}').chain(['\u{10000}', char::MAX]) {
             for text in [format!("{c}"), format!("a{c}b")] {
                 assert_eq!(is_plain(&text, b'\t'), !is_unsafe(c), "{c:?}");

@@ -1,4 +1,4 @@
-//! Messages for later. All times are milliseconds since the Unix epoch. See `docs/scheduled-messages.md`.
+//! Defines scheduled messages. All times are milliseconds since the Unix epoch. See `docs/scheduled-messages.md`.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The sentences that the command line and the HTTP API share. The texts of refusals are in [`crate::rejection`].
+//! Defines the sentences that the command line and the HTTP API share.
+//! The texts of refusals are in [`crate::rejection`].
 
 use std::time::Duration;
 

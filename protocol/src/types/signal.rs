@@ -1,4 +1,4 @@
-//! Signals by number and name.
+//! Defines signals by number and name.
 
 use std::fmt;
 

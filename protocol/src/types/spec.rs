@@ -1,4 +1,4 @@
-//! The spec of a tree: how to run, probe, place, restart and stop its children. See `docs/spec.md`.
+//! Defines the spec of a tree: how to run, probe, place, restart and stop its children. See `docs/spec.md`.
 //!
 //! The types enforce what they can, and [`TreeSpec::check`] checks the rest. The module `spec_file` reads specs from
 //! files, and needs the feature `spec-files`.

@@ -1,4 +1,5 @@
-//! The standard input and output of a task, byte for byte. See `docs/on-demand.md#run-a-single-task`.
+//! Defines the messages that carry the standard input and output of a task, byte for byte.
+//! See `docs/on-demand.md#run-a-single-task`.
 //!
 //! The task's spec must set [`ProcessSpec::is_attached`](crate::spec::ProcessSpec::is_attached). Every request names a
 //! position in the input or output. So a client may repeat a request through any node, and no bytes are lost or

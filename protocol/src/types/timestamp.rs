@@ -1,4 +1,5 @@
-//! Points in time as RFC 3339 text. They are counted in milliseconds since the Unix epoch and shown in UTC.
+//! Formats and parses points in time as RFC 3339 text.
+//! They are counted in milliseconds since the Unix epoch and shown in UTC.
 
 use std::time::Duration;
 
@@ -150,7 +151,7 @@ mod tests {
     const NOW: u64 = 1_796_040_184_120;
 
     #[test]
-    fn times_are_read_as_people_and_programs_write_them() {
+    fn a_time_is_parsed_from_rfc_3339_a_unix_timestamp_a_date_or_a_time_of_day() {
         for (text, meant) in [
             ("2026-11-30T12:03:04.120Z", "2026-11-30T12:03:04.120Z"),
             ("1796040184", "2026-11-30T12:03:04.000Z"),
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_has_its_zone_and_another_day_has_its_date() {
+    fn times_are_shown_in_utc_and_the_short_form_omits_the_date_only_for_today() {
         assert_eq!(full(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(full(951_868_799_999), "2000-02-29T23:59:59.999Z");
         assert_eq!(full(253_402_300_800_000), "10000-01-01T00:00:00.000Z");

@@ -1,5 +1,5 @@
-//! Tokens, with which people and programs authenticate over HTTP, and revoked certificates. The cluster stores only the
-//! hashes of tokens.
+//! Defines tokens, with which people and programs authenticate over HTTP, and revoked certificates.
+//! The cluster stores only the hashes of tokens.
 
 use serde::{Deserialize, Serialize};
 

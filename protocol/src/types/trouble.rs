@@ -1,4 +1,4 @@
-//! Faults of a node's surroundings that the nodes notice themselves, such as a slow disk.
+//! Defines faults of a node's surroundings that the nodes notice themselves, such as a slow disk.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! Parses a file of variables in the format of systemd, Docker and the dotenv libraries. References such as `$NAME` are
-//! not expanded.
+//! Parses a file of variables in the format of systemd, Docker and the dotenv libraries.
+//! References such as `$NAME` are not expanded.
 
 use crate::types::spec::MAX_COMMAND_BYTES;
 
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_read_as_people_write_them() {
+    fn an_env_file_may_have_comments_quotes_export_prefixes_crlf_and_a_byte_order_mark() {
         let file = "\u{feff}# a comment\r\n\r\nexport A=1\r\n  B = two words # why\nC=\"x\\n\\\"y\\\" # \\d\"\n; old\n\
                     D='$HOME\nand more'  # why\nE=\nexport=a#b=c";
         let expected = [

@@ -1,4 +1,4 @@
-//! The rows that queries return. Their field names are stable, and serve both tables and JSON.
+//! Defines the rows that queries return. Their field names are stable, and serve both tables and JSON.
 
 pub(crate) mod settled;
 

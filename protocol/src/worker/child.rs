@@ -1,5 +1,5 @@
-//! The protocol by which a child sends messages and waits for replies through its own node, without an address or a
-//! token. See `docs/mailboxes.md#send-from-a-child`.
+//! Defines the protocol by which a child sends messages and waits for replies through its own node.
+//! The child needs no address and no token. See `docs/mailboxes.md#send-from-a-child`.
 //!
 //! ```text
 //!   child ── hello, send, ask, status, cancel ──► node        one JSON object per line,

@@ -1,4 +1,4 @@
-//! The worker's side of the connection to its node.
+//! Implements the worker's side of the connection to its node.
 //!
 //! ```text
 //!   Worker::connect() ── run(handle) ──► one future for each message, up to `concurrency` at once

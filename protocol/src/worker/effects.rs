@@ -1,4 +1,4 @@
-//! The JSON fields of a worker's result that carry the new state, follow-up messages and a retry delay.
+//! Defines the JSON fields of a worker's result that carry the new state, follow-up messages and a retry delay.
 //!
 //! If one of these fields is invalid, the node treats the result as a failure of the message, with an error that
 //! explains the mistake. If the node refused the result instead, the message would stay unfinished until its
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_without_an_effect_leave_a_line_plain() {
+    fn empty_or_irrelevant_effect_fields_in_a_worker_line_are_ignored() {
         let plain = FromWorker::Done {
             ids: vec!["a".into()],
             reply: None,

@@ -1,5 +1,5 @@
-//! The parts of the protocol that a worker gets only if its `ready` line asks for them. A released worker may refuse
-//! unknown lines and fields.
+//! Defines the parts of the protocol that a worker gets only if its `ready` line asks for them.
+//! A released worker may refuse unknown lines and fields.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

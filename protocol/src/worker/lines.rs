@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_come_out_as_they_went_in_however_they_are_cut() {
+    fn lines_are_reassembled_from_chunks_of_any_size() {
         let text = b"one\n\ntwo two\n\r\nthree\nunfinished";
         for size in 1..text.len() {
             let mut lines = Lines::of(7);

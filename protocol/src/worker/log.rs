@@ -1,4 +1,4 @@
-//! What the library writes to the log of a child.
+//! Writes the worker library's own lines to the log of a child.
 
 use std::io::{Write, stderr};
 

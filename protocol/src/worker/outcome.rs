@@ -1,4 +1,4 @@
-//! What a handler returns: a reply or a failure.
+//! Defines what a handler returns: a reply or a failure.
 
 use std::any::Any;
 use std::error::Error;

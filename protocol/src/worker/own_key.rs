@@ -1,4 +1,4 @@
-//! Keeps a handler from asking its own key. That message could run only after the handler has ended.
+//! Keeps a handler from sending an `ask` to its own key. That message could run only after the handler has ended.
 
 use super::child::{ErrorKind, SendError};
 use crate::types::ids::Path;

@@ -1,5 +1,5 @@
-//! Repairs invalid strings in a line of JSON from a worker. Otherwise one badly encoded character would make the node
-//! refuse the worker's whole result.
+//! Repairs invalid strings in a line of JSON from a worker.
+//! Otherwise one badly encoded character would make the node refuse the worker's whole result.
 
 /// Replaces invalid UTF-8 and lone surrogates with U+FFFD, and escapes control characters inside strings.
 pub(super) fn strings(line: &[u8]) -> String {

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_what_cannot_succeed_later_is_rejected() {
+    async fn a_bad_message_is_rejected_but_an_unreadable_state_or_a_handler_error_is_retried() {
         for (message, expected, is_rejection) in [
             (TestMessage::new(5), "the payload is not", true),
             (TestMessage::new("a"), "has no key", true),

@@ -1,4 +1,4 @@
-//! Handlers whose messages, state and replies are Rust types. All of them travel as JSON.
+//! Defines handlers whose messages, state and replies are Rust types. All of them travel as JSON.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_waiting_handler_reports_progress_and_outlasts_a_panic_beside_it_and_a_stop() {
+    async fn a_typed_handler_reports_progress_and_finishes_despite_a_stop_and_a_panic_in_another_handler() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("socket");
         let listener = UnixListener::bind(&socket).unwrap();

@@ -1,4 +1,4 @@
-//! The lines of the worker protocol, and their JSON encoding.
+//! Defines the lines of the worker protocol, and their JSON encoding.
 
 use std::time::Duration;
 
@@ -932,7 +932,7 @@ mod tests {
     }
 
     #[test]
-    fn a_result_with_a_wrong_field_ends_its_attempt_at_once() {
+    fn a_result_line_with_an_invalid_field_counts_as_a_failed_attempt() {
         for (kind, fields, expected) in [
             ("done", r#""reply":{"ok":true}"#, "expected a string"),
             ("done", r#""reply_base64":5"#, "expected a string"),

@@ -1,4 +1,4 @@
-//! Keeps the announced problems in the state of a mailbox, so that the next process can announce their ends on any node.
+//! Keeps the announced problems in the state of a mailbox, so that a later process can announce their ends.
 //!
 //! A worker must stop without a leader, and the process that calls must not. So the worker is a second child. No call
 //! ever waits for it.
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_state_holds_each_problem_once_and_stays_within_its_limit() {
+    async fn the_stored_list_of_announced_problems_has_no_duplicates_and_stays_within_its_size_limit() {
         let problem = Problem::no_leader("two voters are silent");
         let one = vec![problem.clone()];
         let again = Request::Remember(Box::new(problem.clone()));

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_names_only_its_subject_and_its_duration() {
+    fn the_notice_that_a_problem_has_ended_gives_its_path_and_duration_but_no_advice() {
         let mut announcer = Announcer::new(MINUTE, None);
         let start = Instant::now();
         let mut review = |second, listed| announcer.review(listed, start + Duration::from_secs(second), second * 1_000);
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_does_not_end_while_a_larger_one_includes_it() {
+    fn a_problem_is_not_announced_as_ended_while_its_whole_tree_has_failed() {
         play(&[
             (60, "failed", "Open failed"),
             (70, "", ""),
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn an_inherited_problem_ends_after_a_minute_with_a_leader_or_is_announced_again() {
+    fn a_problem_announced_by_an_earlier_process_ends_after_a_minute_of_absence_or_is_announced_again() {
         let heir = || {
             let mut announcer = Announcer::new(MINUTE, None);
             announcer.inherit(vec![problem("failed")]);
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn an_uncertain_list_ends_nothing_and_announces_nothing_old() {
+    fn a_problem_list_that_is_truncated_or_has_no_leader_ends_no_problem_and_announces_no_old_one() {
         play(&[
             (60, "failed", "Open failed"),
             (70, "no_leader", ""),

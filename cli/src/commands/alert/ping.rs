@@ -1,4 +1,4 @@
-//! Tells an outside service that the alerts work: this process sees a leader, and no call waits.
+//! Pings an outside monitor while this process sees a leader and has no undelivered alert.
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_fresh_list_with_a_leader_allows_a_ping() {
+    async fn a_ping_is_allowed_only_after_a_recent_problem_list_that_shows_a_leader() {
         let pinger = Pinger::default();
         assert!(!pinger.sees_leader());
         pinger.observe(&[]);

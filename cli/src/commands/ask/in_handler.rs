@@ -1,4 +1,4 @@
-//! Keeps an `ask` of a command under `pando work` from waiting until that command is killed as hung.
+//! Keeps `pando ask` inside a handler of `pando work` from waiting until the handler is killed as hung.
 
 use std::time::{Duration, SystemTime};
 use std::{env, fs};

@@ -1,4 +1,4 @@
-//! `pando certs revoke` and `pando certs revoked`.
+//! Implements `pando certs revoke` and `pando certs revoked`, which revoke and list certificates.
 
 use std::collections::BTreeSet;
 use std::path::Path;

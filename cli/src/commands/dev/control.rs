@@ -1,5 +1,5 @@
-//! The control socket of a running `pando dev`, which takes requests to start a node. It is `dev.sock` in the cluster's
-//! folder. A request and its response are one line of JSON each.
+//! Serves the control socket of a running `pando dev`, which takes requests to start a node.
+//! It is `dev.sock` in the cluster's folder. A request and its response are one line of JSON each.
 
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;

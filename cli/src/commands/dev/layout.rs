@@ -1,4 +1,4 @@
-//! The layout of a `pando dev` cluster: its folders, and its nodes with their ports, which `dev.json` stores.
+//! Defines the folders, nodes and ports of a `pando dev` cluster, which `dev.json` stores.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn an_odd_number_of_nodes_votes() {
+    fn a_dev_cluster_has_one_or_three_voters_by_default_and_never_more_voters_than_nodes() {
         let voters = |nodes, voters| voters_for(wanted(nodes, voters)).ok();
         assert_eq!(
             [1, 2, 3, 4, 5, 9].map(|nodes| voters(nodes, None)),

@@ -1,5 +1,5 @@
-//! Adopts and reaps the processes that dead nodes leave behind, such as their guards. None of them outlives `pando
-//! dev`.
+//! Adopts and reaps the processes that dead nodes leave behind, such as their guards.
+//! None of them outlives `pando dev`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

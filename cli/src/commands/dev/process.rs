@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_known_by_its_start_time_and_not_by_its_number_alone() {
+    fn a_recorded_process_matches_only_if_both_its_pid_and_its_start_time_match() {
         let folder = tempfile::tempdir().unwrap();
         let node: NodeName = "n1".parse().unwrap();
         RecordedProcess::record(folder.path(), &node, std::process::id()).unwrap();

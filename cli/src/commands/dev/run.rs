@@ -1,5 +1,5 @@
-//! The main loop of `pando dev`. It starts the nodes, waits for a leader, prints the walkthrough, and runs until it is
-//! stopped.
+//! Runs the main loop of `pando dev`.
+//! It starts the nodes, waits for a leader, prints the walkthrough, and runs until it is stopped.
 
 use std::path::Path;
 use std::time::Duration;
@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_without_a_session_and_a_voter_that_does_not_follow_are_missing_and_each_says_why() {
+    fn startup_names_each_node_without_a_session_and_each_lagging_voter_with_the_reason() {
         let names: Vec<NodeName> = ["n1", "n2", "n3"].map(|name| name.parse().unwrap()).into();
         let plan = |name: &NodeName| NodePlan {
             name: name.clone(),

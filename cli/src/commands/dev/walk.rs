@@ -1,5 +1,5 @@
-//! The text that `pando dev` prints once the cluster is up: the addresses and folders, and a walkthrough with the real
-//! names.
+//! Builds the text that `pando dev` prints once the cluster is up.
+//! It has the addresses, the folders and a walkthrough with the real names.
 
 use std::fs;
 use std::path::{Path, PathBuf};

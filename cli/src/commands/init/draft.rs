@@ -1,4 +1,4 @@
-//! The text of a new spec, and what `pando init` says about it.
+//! Builds the text of a new spec, and the notes that `pando init` prints about it.
 
 use std::collections::BTreeMap;
 use std::path::Path;

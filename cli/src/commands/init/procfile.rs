@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_procfile_is_read_as_people_save_it() {
+    fn a_procfile_may_have_a_byte_order_mark_any_line_ending_comments_and_extra_blanks() {
         let plain = parse(b"web: gunicorn app:app\nmail-worker: ./mail\n").unwrap();
         assert_eq!(plain[0].command, "gunicorn app:app");
         for text in [

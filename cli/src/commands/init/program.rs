@@ -1,4 +1,4 @@
-//! Turns a command, as a person types it, into the words of a spec.
+//! Turns a command line, as a person types it, into the key `command` of a spec.
 
 use std::fs::File;
 use std::io::Read;
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_port_is_expanded_and_only_without_a_shell() {
+    fn only_the_port_variable_is_expanded_in_a_command_and_nothing_in_an_inline_shell_script() {
         let expanded = |words: [&str; 3]| Program::in_image(&words.map(String::from)).words_to_expand();
         assert_eq!(
             expanded(["a", ":$PORT", "pa$s$PORTS"]).unwrap(),

@@ -1,4 +1,4 @@
-//! Mailboxes as tables.
+//! Formats mailboxes as tables.
 
 pub use pando_protocol::human::bytes;
 use pando_protocol::mail::{MailboxRow, WorkerRow};
@@ -355,7 +355,7 @@ MAILBOX       WAITING  IN FLIGHT  DEAD  DONE  IN/MIN  DONE/MIN  WORKERS  REMARK
     }
 
     #[test]
-    fn sizes_are_short() {
+    fn byte_counts_are_shown_rounded_in_binary_units() {
         let shown = [0, 1_023, 1_024, 3_500, 12_700, 64 << 20].map(bytes);
         assert_eq!(shown, ["0 B", "1023 B", "1 KiB", "3.4 KiB", "12 KiB", "64 MiB"]);
     }

@@ -1,4 +1,4 @@
-//! The status of a message, as text.
+//! Formats the status of a message as text.
 
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{Payload, Shown, StatusReport};
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_texts_of_a_sender_and_a_worker_cannot_reach_the_terminal() {
+    fn terminal_escape_codes_in_a_payload_or_an_error_are_replaced_in_the_message_status() {
         let mut status = MessageStatus::new("job-7".into(), 7, MessageStage::Done);
         status.payload = Some("a\x1b[2J".into());
         status.reply = Some(vec![0xff].into());

@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_fails_at_once_if_only_a_child_is_missing_that_has_failed_for_good() {
+    fn a_drain_fails_at_once_if_it_waits_only_for_a_child_that_has_failed() {
         let drained = [node(NodeState::Draining, 0)];
         let moving = BTreeSet::from([path("/t/a")]);
         let held = row("/t/a", State::Failed, None);

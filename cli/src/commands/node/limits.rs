@@ -1,4 +1,4 @@
-//! `pando node limits`: which limits each node can enforce.
+//! `pando node limits`: shows which resource limits each node can enforce.
 
 use pando_protocol::spec::{Enforcement, NodeAbilities};
 use pando_protocol::view::NodeRow;

@@ -1,4 +1,4 @@
-//! The children that cannot leave a node, for drains and upgrades.
+//! Finds the children that cannot leave a node during a drain or an upgrade.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! `pando node upgrade`: the steps of `docs/upgrading.md` for one node.
+//! `pando node upgrade`: takes the steps of `docs/upgrading.md` for one node.
 
 mod in_place;
 mod interruptions;

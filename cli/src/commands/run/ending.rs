@@ -1,4 +1,4 @@
-//! What the end of a task means for the exit code of `pando run`.
+//! Derives the exit code of `pando run` from the way its task ended.
 
 use pando_protocol::cause::{Cause, CauseClass};
 use pando_protocol::view::State;

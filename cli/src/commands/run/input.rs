@@ -1,4 +1,4 @@
-//! The standard input of `pando run`, which is read only as fast as the task takes it.
+//! Reads the standard input of `pando run`, which is read only as fast as the task takes it.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Read};

@@ -1,4 +1,4 @@
-//! The signals that ask `pando run` and `pando exec` to stop their task.
+//! Handles the signals that ask `pando run` and `pando exec` to stop their task.
 
 use std::{fs, io};
 

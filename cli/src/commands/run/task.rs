@@ -1,4 +1,4 @@
-//! One attempt at a task: starts it, watches it, keeps it alive and deletes it.
+//! Runs one attempt at a task: starts it, watches it, keeps it alive and deletes it.
 //!
 //! Every step is a short request that may be repeated, so a new leader needs no special handling.
 

@@ -1,4 +1,5 @@
-//! Copies the log of a task to standard output and standard error. This serves a cluster that is too old for attached tasks.
+//! Copies the log of a task to standard output and standard error.
+//! This serves a cluster that is too old for attached tasks.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};

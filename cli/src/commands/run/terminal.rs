@@ -1,4 +1,4 @@
-//! Lends the caller's terminal to a task.
+//! Connects the user's terminal to a task.
 
 use std::io::{self, IsTerminal};
 

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_line_is_a_message_also_an_empty_one_and_the_last_needs_no_end() {
+    async fn every_line_becomes_a_message_including_an_empty_line_and_a_last_line_without_a_newline() {
         let all = batches(b"one\n\nthree", 0, None).await.unwrap();
         assert_eq!(texts(&all), ["one", "", "three"]);
         let rest = batches(b"one\n\nthree\n", 2, None).await.unwrap();
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lines_are_named_by_their_numbers_whatever_is_left_out() {
+    async fn message_ids_use_the_original_line_numbers_even_if_lines_are_skipped() {
         let all = batches(b"a\nb\nc\n", 1, Some("order-{}")).await.unwrap();
         let ids: Vec<_> = all
             .iter()
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_that_is_too_long_is_named_after_those_before_it() {
+    async fn the_lines_before_an_oversized_line_are_read_and_the_error_names_its_number() {
         let mut text = b"one\ntwo\n".to_vec();
         text.extend(vec![b'x'; MAX_PAYLOAD + 1]);
         let folder = tempfile::tempdir().unwrap();

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_follow_one_another_are_one_range_in_whatever_order_they_are_answered() {
+    fn adjacent_line_ranges_are_merged_whatever_the_order_of_their_acknowledgements() {
         let mut tally = SendTally::default();
         for (first, last) in [(11, 20), (1, 10), (31, 40), (21, 30)] {
             tally.add(first, last, 10, 0);

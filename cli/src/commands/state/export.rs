@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_export_is_read_as_people_edit_it() {
+    fn a_state_export_is_read_as_a_json_array_or_as_json_lines_even_with_a_byte_order_mark() {
         let rows = [
             r#"{"key":"a","bytes":9,"state":"1","state_base64":null,"messages":0,"held_by":null}"#,
             r#"{"key":"b","state":"","state_base64":"/w=="}"#,

@@ -1,4 +1,4 @@
-//! A list of rows with a selection and a filter.
+//! Implements a list of rows with a selection and a filter.
 
 use pando_protocol::mail::MailboxRow;
 use pando_protocol::view::{EventRow, NodeRow, TreeRow};

@@ -1,5 +1,5 @@
-//! The state of `pando top`: the data from the cluster, the selection and the open overlay. This file applies updates
-//! to it, and [`super::keys`] applies key presses.
+//! Holds the state of `pando top`: the data from the cluster, the selection and the open overlay.
+//! This file applies updates to it, and [`super::keys`] applies key presses.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The operations that a key can start, with their confirmation questions and result messages.
+//! Defines the operations that a key can start, with their confirmation questions and result messages.
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::Change;

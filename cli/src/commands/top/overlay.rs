@@ -1,4 +1,4 @@
-//! The overlay that covers the panes. It is a scrollable text or a question.
+//! Defines the overlay that covers the panes. It is a scrollable text or a question.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! The title and text of each overlay.
+//! Builds the title and text of each overlay.
 
 use pando_protocol::ids::NodeName;
 use pando_protocol::safe_text::one_line;

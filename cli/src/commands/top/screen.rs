@@ -1,4 +1,4 @@
-//! The loop between the terminal, the model and the cluster.
+//! Runs the event loop of `pando top`, which connects the terminal, the screen state and the cluster.
 
 use std::io;
 use std::time::Duration;

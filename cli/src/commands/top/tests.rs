@@ -412,7 +412,7 @@ fn a_filter_shows_the_matching_members_and_their_supervisors() {
 }
 
 #[test]
-fn a_restart_is_asked_for_only_after_a_yes_and_one_at_a_time() {
+fn a_restart_request_is_sent_only_after_confirmation_and_not_while_another_is_pending() {
     let mut scenario = Scenario::of_shop();
     assert_eq!(scenario.keys("jr"), None);
     let screen = scenario.screen(80, 24);
@@ -483,7 +483,7 @@ fn a_confirmation_prompt_names_the_effect_of_the_action() {
 }
 
 #[test]
-fn a_refusal_is_shown_whole_over_what_was_open() {
+fn the_full_text_of_a_refusal_is_shown_on_top_of_the_open_dialog() {
     let mut scenario = Scenario::of_shop();
     scenario.keys("jry");
     scenario.keys("e");
@@ -536,7 +536,7 @@ fn an_open_dialog_is_polled_and_ignores_answers_for_an_earlier_one() {
 }
 
 #[test]
-fn text_that_came_from_programs_moves_no_cursor() {
+fn control_characters_in_log_lines_do_not_reach_the_screen() {
     let mut scenario = Scenario::of_shop();
     scenario.keys("jl");
     scenario.handle_update(Update::Log(path("/shop/web"), "n1 1 | \x1b[2J\x07a\tb\r\n".into()));
@@ -586,7 +586,7 @@ fn before_the_first_answer_the_screen_names_the_endpoint() {
 }
 
 #[test]
-fn a_view_that_no_leader_confirmed_says_so_unless_it_was_asked_for() {
+fn data_that_no_leader_confirmed_gets_a_warning_unless_stale_reads_are_allowed() {
     for is_stale_fine in [false, true] {
         let mut scenario = Scenario::new();
         scenario.model = Model::new(None, is_stale_fine, scenario.now);
@@ -610,7 +610,7 @@ fn a_view_that_no_leader_confirmed_says_so_unless_it_was_asked_for() {
 }
 
 #[test]
-fn only_the_last_events_are_kept_and_the_chosen_one_stays() {
+fn old_events_are_dropped_and_the_selected_event_stays_selected_as_new_ones_arrive() {
     let mut scenario = Scenario::of_shop();
     scenario.model.pane = Pane::Events;
     (4..=5_000).for_each(|number| scenario.handle_update(Update::Event(event(number))));

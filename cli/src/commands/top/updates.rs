@@ -1,4 +1,4 @@
-//! The updates that the model gets from the cluster.
+//! Defines the updates that `pando top` gets from the cluster.
 
 use pando_protocol::health::HealthReport;
 use pando_protocol::ids::Path;

@@ -1,4 +1,4 @@
-//! Draws the model. Nothing is kept between two drawings.
+//! Draws the screen of `pando top` from its state. Nothing is kept between two drawings.
 
 mod panes;
 mod table;

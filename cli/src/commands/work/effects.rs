@@ -1,4 +1,4 @@
-//! The files in which a handler finds its state, and leaves its new state, its follow-ups and its retry delay.
+//! Provides the files through which a handler gets its state and returns a new state, follow-ups and a retry delay.
 
 use std::io;
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,4 @@
-//! Files through which a handler talks to `pando work`.
+//! Provides files through which a handler talks to `pando work`.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,4 @@
-//! The file that a handler touches to report progress.
+//! Provides the file that a handler touches to report progress.
 
 use std::io;
 use std::path::PathBuf;

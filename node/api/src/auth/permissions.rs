@@ -583,7 +583,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_may_ask_for_a_reply_under_another_name() {
+    fn only_a_node_may_ask_for_a_reply_on_behalf_of_another_caller() {
         let of: Path = "/shop/orders".parse().unwrap();
         let calls = |by: &str| {
             let by = by.parse::<NodeName>().unwrap();
@@ -729,7 +729,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_caller_without_a_path_runs_a_command_like_a_child() {
+    fn a_caller_that_is_limited_to_a_path_may_not_use_pando_exec() {
         let Change::Apply(mut spec) = crate::tests::write().change else {
             panic!("no spec")
         };
@@ -749,7 +749,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_caller_without_a_path_lets_a_child_read_the_problems() {
+    fn a_caller_that_is_limited_to_a_path_may_not_set_the_key_reads_problems() {
         let Change::Apply(mut spec) = crate::tests::write().change else {
             panic!("no spec")
         };

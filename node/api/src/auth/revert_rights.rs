@@ -1,4 +1,4 @@
-//! A token with a path must not give children more rights than it has itself, also not by a revert.
+//! Keeps a token that is limited to a path from giving children wider rights through a revert.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The timers that keep room on the disk of a node. See `docs/disks.md`.
+//! Runs the timers that keep room on the disk of a node. See `docs/disks.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

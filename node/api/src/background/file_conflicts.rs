@@ -1,4 +1,5 @@
-//! Reports the sent files that exist in two versions. See `docs/files.md#if-the-child-changes-a-file`.
+//! Reports the files of a child for which both its own version and that of the spec exist.
+//! See `docs/files.md#if-the-child-changes-a-file`.
 
 use std::time::Duration;
 

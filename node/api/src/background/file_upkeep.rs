@@ -1,4 +1,4 @@
-//! Makes the stored files of a voter or learner follow its state: copies missing files, and deletes surplus ones.
+//! Copies missing files to a voter or learner, and deletes the stored files that its state does not name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Before a planned move, the leader asks the child's next node to fetch its files, and records their arrival in the
-//! log.
+//! Has the next node of a child fetch its files before a planned move. The leader records their arrival in the log.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The tasks that run without a call.
+//! Lists the background tasks of the API, which run without a client's call.
 
 mod child_disks;
 pub(crate) mod confirm;

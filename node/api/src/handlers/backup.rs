@@ -1,5 +1,5 @@
-//! Streams a backup from this voter's state. The voter first catches up with the leader. If there is no leader, it
-//! applies its whole log instead.
+//! Streams a backup from this voter's state.
+//! The voter first catches up with the leader. If there is no leader, it applies its whole log instead.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,4 +1,4 @@
-//! Requests about files, and the checks that keep every file of a spec on a majority of the voters.
+//! Answers requests about files, and checks that every file of a spec is on a majority of the voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The node's part of `pando node upgrade`: it checks the installed program, shuts down, and becomes that program.
+//! Checks the installed program for `pando node upgrade`, shuts the node down, and executes that program.
 //!
 //! The process keeps its id, so this works under any service manager and without one.
 

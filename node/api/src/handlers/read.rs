@@ -1,5 +1,6 @@
-//! Answers reads. The leader answers after it has proved its leadership. Otherwise this node answers from its own
-//! state, and says how old that is.
+//! Answers reads.
+//! The leader answers after it has proved its leadership. Otherwise this node answers from its own state, and says how
+//! old that is.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! One connection of a child: its secret, its requests and their responses.
+//! Serves one connection of a child: checks its secret, and answers its requests.
 
 use std::io::Cursor;
 use std::sync::Arc;

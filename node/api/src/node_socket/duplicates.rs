@@ -1,4 +1,5 @@
-//! Finds the state of each known id in a write of several requests. The cluster counts only the states of all of them.
+//! Finds the status of each duplicate message if several requests of a child share one write.
+//! The cluster counts only the states of all of them.
 
 use std::collections::BTreeSet;
 

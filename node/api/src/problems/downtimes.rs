@@ -1,4 +1,4 @@
-//! Finds the problems that are only consequences of a downtime, so that one outage makes one call.
+//! Finds the problems that only follow from a downtime, so that one outage raises one alert.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The input from which the problems are found.
+//! Defines the input from which the problems are found.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;

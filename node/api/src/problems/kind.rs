@@ -1,4 +1,5 @@
-//! The kinds of problems. A [`Problem`] carries the name of its kind, because a newer node may know further kinds.
+//! Defines the kinds of problems.
+//! A [`Problem`] carries the name of its kind, because a newer node may know further kinds.
 
 use std::fmt::Display;
 

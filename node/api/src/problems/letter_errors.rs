@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_do_not_split_a_group() {
+    fn errors_that_differ_only_in_numbers_are_in_the_same_group() {
         assert_eq!(
             group_of("order 7 has no address"),
             group_of("order 1234 has no address")

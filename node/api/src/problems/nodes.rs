@@ -1,4 +1,4 @@
-//! The problems of the cluster as a whole, and of its nodes.
+//! Finds the problems of the cluster as a whole, and of its nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

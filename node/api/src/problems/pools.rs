@@ -1,4 +1,4 @@
-//! Merges the problems of the workers of a pool, so that one cause makes one call.
+//! Merges the problems of the workers of a pool, so that one cause raises one alert.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

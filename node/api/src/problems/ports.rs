@@ -1,4 +1,4 @@
-//! The problem that children on one node have the same fixed port.
+//! Finds children that have the same fixed port on one node.
 
 use pando_protocol::problem::{Problem, Severity};
 use pando_supervision::report::{self, SharedPort};

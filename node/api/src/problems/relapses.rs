@@ -1,4 +1,4 @@
-//! Keeps a problem that comes and goes in the list, so that it makes one call.
+//! Keeps a problem that comes and goes in the list, so that it raises only one alert.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

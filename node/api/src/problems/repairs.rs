@@ -1,5 +1,5 @@
-//! Finds out when an operator or a new spec has given a member a fresh start. What it did before is no problem any more.
-//! An automatic restart or try is no repair.
+//! Finds out when an operator or a new spec has given a member a fresh start.
+//! What it did before is no problem any more. An automatic restart or try is no repair.
 
 use pando_protocol::ids::Path;
 use pando_supervision::cluster::HistoryEntry;

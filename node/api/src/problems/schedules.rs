@@ -1,4 +1,4 @@
-//! Finds cron schedules that leave out times, because the clock was set back and no time fires twice.
+//! Finds cron schedules that skip times because the clock was set back.
 
 use pando_node_consensus::troubles::TroubleKind;
 use pando_protocol::cron::CronTimes;

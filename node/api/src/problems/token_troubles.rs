@@ -1,4 +1,4 @@
-//! The tokens that expire soon, for `pando status` and the dashboard.
+//! Finds the tokens that expire soon, for `pando status` and the dashboard.
 
 use pando_protocol::ids::NodeName;
 use pando_protocol::timestamp;
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_warned_of_for_a_week_or_a_quarter_of_its_life() {
+    fn the_expiry_warning_of_a_token_lasts_a_week_or_a_quarter_of_its_lifetime_if_that_is_shorter() {
         const HOUR: u64 = 3_600_000;
         let warned_hours = |days: u64| {
             let name = "ci".parse().unwrap();

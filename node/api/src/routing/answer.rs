@@ -1,4 +1,4 @@
-//! The one entry for all calls. It checks permissions and limits, and finds the node that can answer.
+//! Receives every call, whatever its transport. It checks permissions and limits, and finds the node that can answer.
 
 use std::sync::Arc;
 use std::time::Duration;

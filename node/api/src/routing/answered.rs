@@ -1,5 +1,5 @@
-//! The forms of an answer. A transport that uses Pando's codec passes encoded answers on, and other transports decode
-//! them.
+//! Defines the encoded and the decoded form of an answer.
+//! A transport that uses Pando's codec passes encoded answers on, and other transports decode them.
 
 use bytes::Bytes;
 use pando_node_host::memory::Reserved;

@@ -1,4 +1,5 @@
-//! The two ends of a stream of items. The source waits for the reader, so a slow client takes no further memory.
+//! Implements the two ends of a stream of items.
+//! The source waits for the reader, so a slow client takes no further memory.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Reads that take long. The voter that was asked answers them from its own state, which spares the leader.
+//! Serves the reads that take long. The voter that was asked answers them from its own state, which spares the leader.
 //!
 //! ```text
 //!   catch up with the leader ──► queue: one report for equal questions ──► a few transfers at a time

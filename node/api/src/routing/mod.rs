@@ -1,4 +1,4 @@
-//! The way of a call: its transports, its limits, and the choice of the node that answers it.
+//! Routes a call from its transport, through its limits, to the node that answers it.
 
 pub(crate) mod answer;
 pub(crate) mod answered;

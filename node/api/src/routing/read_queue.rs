@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn equal_questions_share_one_read_that_begins_after_them() {
+    async fn identical_queued_queries_share_one_read() {
         let queue = ReadQueue::new(LONG);
         let (running, _) = occupy(&queue).await;
         let ask = |question: u8, answer: &'static str| queue.shared(vec![question], move || Ok(answer.into()));
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_queue_takes_only_the_questions_that_already_wait() {
+    async fn a_full_read_queue_accepts_only_queries_identical_to_a_queued_one() {
         let queue = ReadQueue::new(LONG);
         let _running = occupy(&queue).await;
         let join = |question: usize| {

@@ -1,4 +1,4 @@
-//! The QUIC transport: reads a call from the stream of a client or another node, and writes the answer.
+//! Reads a call from the QUIC stream of a client or another node, and writes the answer.
 
 use std::sync::Arc;
 use std::time::Duration;

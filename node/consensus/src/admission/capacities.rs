@@ -1,5 +1,5 @@
-//! Tracks how large a state each voter can hold. Every voter holds the whole state, so the smallest capacity is the
-//! limit.
+//! Tracks how large a state each voter can hold.
+//! Every voter holds the whole state, so the smallest capacity is the limit.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

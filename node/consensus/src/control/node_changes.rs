@@ -1,5 +1,5 @@
-//! Wakes the leader's tasks that serve a node only if a log entry concerns that node. If every entry woke the tasks of
-//! all nodes, its cost would grow with the size of the cluster.
+//! Wakes the leader's tasks that serve a node only if a log entry concerns that node.
+//! If every entry woke the tasks of all nodes, its cost would grow with the size of the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

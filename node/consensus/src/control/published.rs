@@ -1,4 +1,4 @@
-//! The state and the events that the state machine publishes to the rest of the node.
+//! Holds the state and the events that the state machine publishes to the rest of the node.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Remembers the second processes to which this voter has refused a session.
+//! Remembers the processes that were refused a session because another process runs under their node name.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! Turns the damage and the repairs of a voter's files into troubles.
+//! Reports the damage and the repairs of a voter's files as faults of the node.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! Creates a cluster exactly once. The configured voter whose name sorts first initialises it. It does so only if every
-//! configured voter answers that it is empty, and if nothing has shown that a cluster exists.
+//! Creates a cluster exactly once.
+//! The configured voter whose name sorts first initialises it. It does so only if every configured voter answers that
+//! it is empty, and if nothing has shown that a cluster exists.
 //!
 //! ```text
 //!   ask every configured voter for its Raft id ──► decide (pure) ──► initialise, or wait and ask again

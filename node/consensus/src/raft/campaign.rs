@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn candidates_are_spaced_by_rank() {
+    fn each_candidate_delays_its_campaign_according_to_its_rank() {
         let lan = [0, 1, 2].map(|rank| campaign_delay(rank, Duration::from_millis(300)).as_millis());
         assert_eq!(lan, [1, 31, 61]);
         assert_eq!(campaign_delay(1, Duration::from_secs(3)).as_millis(), 251);

@@ -1,4 +1,4 @@
-//! The configuration of openraft. A comment explains each setting that differs from openraft's default.
+//! Builds the configuration of openraft. A comment explains each setting that differs from openraft's default.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Keeps the time for applying one entry bounded: commands that touch many members or messages go into entries of their
-//! own.
+//! Bounds the time for applying one log entry.
+//! Commands that touch many members or messages go into entries of their own.
 
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::ids::{NodeName, Path, TreeName};

@@ -1,4 +1,4 @@
-//! Voters for unit tests: the real log, state machine, network and service, on loopback and in a temporary folder.
+//! Provides voters for unit tests, with the real log, state machine, network and service on loopback.
 //! A test starts the task that it examines. Whole nodes run in the simulator.
 
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! Sends the Raft requests that work without knowing the receiver's Raft id. They ask a node for its name and id, or
-//! announce that a cluster exists.
+//! Sends the Raft requests that work without knowing the receiver's Raft id.
+//! They ask a node for its name and id, or announce that a cluster exists.
 
 use std::io;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Records the leader and the Raft members in the replicated state whenever they change, so that each change shows up
-//! in the cluster's events, and the rules know the voters.
+//! Records the leader and the Raft members in the replicated state whenever they change.
+//! Each change thus shows up in the cluster's events, and the rules know the voters.
 
 use openraft::async_runtime::watch::WatchReceiver;
 use pando_node_host::directory::Directory;

@@ -376,7 +376,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_change_of_members_waits_for_a_slow_log_but_not_for_one_that_stands_still() {
+    async fn a_membership_change_waits_for_a_slow_log_but_fails_if_the_log_makes_no_progress() {
         let period = Duration::from_secs(1);
         let begun = Instant::now();
         let work = || tokio::time::sleep(LONGEST_STALL * 4);
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_leads_once_its_vote_is_on_disk_as_committed_so_that_its_first_proposal_is_taken() {
+    fn a_node_counts_as_leader_only_once_its_own_vote_is_committed() {
         let mut server_metrics = RaftServerMetrics::<Types> {
             id: 1,
             vote: Vote::new(3, 1),

@@ -1,5 +1,5 @@
-//! The leader's task that changes the members of the Raft group. It carries out the requests of operators, and replaces
-//! voters that have lost their data.
+//! Runs the leader's task that changes the members of the Raft group.
+//! It carries out the requests of operators, and replaces voters that have lost their data.
 //!
 //! ```text
 //!   add ──► contact the node ──► learner ──► catches up          promote ──► one change: voter

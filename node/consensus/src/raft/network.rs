@@ -1,4 +1,4 @@
-//! The client side of Raft: openraft's network on top of the pool of connections.
+//! Implements the client side of Raft: openraft's network on top of the pool of connections.
 //!
 //! ```text
 //!   append     one stream per follower, with pipelined requests; it is given up only after a long silence

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_position_is_stuck_only_if_it_should_move_and_does_not() {
+    async fn a_log_index_counts_as_stuck_only_if_it_should_advance_and_does_not() {
         let mut position = Position::default();
         for (index, should_move, is_stuck) in [
             (1, false, false),

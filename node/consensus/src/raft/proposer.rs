@@ -1,5 +1,5 @@
-//! The only writer of commands to the log. It packs the waiting commands into one entry, and stamps that with cluster
-//! time, the cluster's monotonic clock.
+//! Writes commands to the Raft log, which no other code does.
+//! It packs the waiting commands into one entry, and stamps that with cluster time, the cluster's monotonic clock.
 //!
 //! ```text
 //!   commands ──► [waiting] ──► stamp ──► one entry, valid only in this leadership ──► outcomes
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_takes_as_many_commands_as_fit_or_else_a_tick() {
+    fn a_log_entry_takes_as_many_commands_as_fit_and_holds_a_tick_command_if_none_waits() {
         let (commands, replies) = take(&mut Vec::new());
         assert_eq!((commands, replies.len()), (vec![Command::Tick], 0));
         let mut waiting: Vec<_> = (0..=MOST_COMMANDS).map(|_| proposal(None).0).collect();

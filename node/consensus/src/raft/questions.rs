@@ -311,13 +311,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_transfer_ends_with_the_election_and_names_another_winner() {
+    async fn a_leadership_transfer_fails_and_names_the_winner_if_another_voter_wins_the_election() {
         let refusal = transfer_to_dead_voter(Some("n2")).await.unwrap_err();
         assert!(refusal.contains("n3 won the election instead of n2"), "{refusal}");
     }
 
     #[tokio::test]
-    async fn a_transfer_without_a_name_accepts_another_winner() {
+    async fn a_leadership_transfer_without_a_target_accepts_any_other_winner() {
         assert_eq!(transfer_to_dead_voter(None).await, Ok("n3".parse().unwrap()));
     }
 

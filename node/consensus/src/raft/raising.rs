@@ -1,5 +1,5 @@
-//! Switches the cluster to a newer version of the rules, the logic of the state machine, once every voter knows it. All
-//! voters thus apply the same rules while a cluster is upgraded node by node.
+//! Switches the cluster to a newer version of the rules, the logic of the state machine, once every voter knows it.
+//! All voters thus apply the same rules while a cluster is upgraded node by node.
 //!
 //! If the state follows older rules than this build knows, the leader asks every member for its version. It proposes
 //! the lowest answer if all voters have answered and that version is higher than the state's.

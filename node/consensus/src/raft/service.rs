@@ -1,4 +1,4 @@
-//! The server side of Raft. It checks the sender of each request, and passes the request to openraft.
+//! Implements the server side of Raft. It checks the sender of each request, and passes the request to openraft.
 //!
 //! A voter's certificate proves its name, and its messages claim a Raft id. If the membership has that id, the id must
 //! belong to that name. An unknown id is accepted only from a name that the membership or the directory (this node's

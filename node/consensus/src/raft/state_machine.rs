@@ -1,4 +1,4 @@
-//! Openraft's `RaftStateMachine`. It applies committed entries to the state, and publishes the result.
+//! Implements openraft's `RaftStateMachine`. It applies committed entries to the state, and publishes the result.
 //!
 //! ```text
 //!   committed entry ──► apply each command ──► publish the state ──► answer the proposers ──► events

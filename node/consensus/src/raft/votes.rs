@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_candidate_asks_at_once_and_leads_only_with_its_vote_on_disk() {
+    async fn a_candidate_requests_votes_before_its_own_vote_is_synced_but_leads_only_afterwards() {
         let (_folder, mut log) = open();
         let begun = Instant::now();
         save_slowly(&mut log, Vote::new(5, 1)).await;
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_vote_for_another_voter_and_an_unknown_leader_are_on_disk_before_anything_follows() {
+    async fn saving_a_vote_for_another_voter_or_for_a_new_leader_waits_for_the_fsync() {
         let (_folder, mut log) = open();
         log.save_vote(&Vote::new(5, 1)).await.unwrap();
         for vote in [Vote::new(5, 2), Vote::new_committed(5, 3), Vote::new_committed(6, 3)] {

@@ -1,4 +1,4 @@
-//! Raft's messages on the wire, and their conversions to and from openraft's types.
+//! Defines Raft's messages on the wire, and their conversions to and from openraft's types.
 //!
 //! Openraft's own structs are never sent. They change between versions, and a positional format cannot skip unknown
 //! fields. The types here only ever gain new variants and new messages, and each such change needs a new protocol name

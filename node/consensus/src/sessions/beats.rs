@@ -1,5 +1,5 @@
-//! Passes one node's beats, which are requests to renew its lease, to the lease task. That task answers them once a
-//! majority has confirmed that this node still leads.
+//! Passes one node's beats, which are requests to renew its lease, to the lease task.
+//! That task answers them once a majority has confirmed that this node still leads.
 
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::{LeaderWord, RunnerWord};

@@ -1,5 +1,5 @@
-//! Detects two processes that run under the name of one node. If both got sessions, the second would get all new work,
-//! while the first kept its children running.
+//! Detects two processes that run under the name of one node.
+//! If both got sessions, the second would get all new work, while the first kept its children running.
 
 use std::time::Duration;
 

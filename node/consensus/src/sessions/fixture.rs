@@ -1,4 +1,4 @@
-//! A stand-in for Raft in tests. It applies commands directly to one state, on virtual time.
+//! Provides a stand-in for Raft in tests. It applies commands directly to one state, on virtual time.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thousand_grants_take_their_time_and_none_is_admitted_while_a_hundred_are_not_applied() {
+    fn session_grants_are_rate_limited_and_the_number_of_unapplied_grants_is_bounded() {
         simulated(async {
             let limit = GrantLimit::new();
             let began = Instant::now();

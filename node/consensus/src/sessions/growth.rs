@@ -1,5 +1,5 @@
-//! Chooses the lease for the size of the cluster. The time between two beats grows with the lease, so the leader never
-//! gets more than [`BEATS_PER_SECOND`].
+//! Chooses the lease for the size of the cluster.
+//! The time between two beats grows with the lease, so the leader never gets more than [`BEATS_PER_SECOND`].
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! The leader's lease task. It renews the leases of nodes on their requests (beats), once a majority has confirmed that
-//! this node still leads. It also ends the sessions whose lease has run out.
+//! Runs the leader's lease task.
+//! It renews the leases of nodes on their requests (beats), once a majority has confirmed that this node still leads.
+//! It also ends the sessions whose lease has run out.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

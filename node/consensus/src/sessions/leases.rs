@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_whose_end_may_be_in_the_log_is_never_answered_again_also_after_a_pause() {
+    fn beats_are_never_answered_again_once_the_end_of_their_session_may_be_in_the_log() {
         let start = Instant::now();
         let mut leases = Leases::take_over(start, LEASE, [(key(), LEASE)]);
         let now = pass(&mut leases, start, LEASE + MARGIN);
@@ -333,14 +333,14 @@ mod tests {
     }
 
     #[test]
-    fn a_runner_that_gets_no_answers_is_not_answered_so_that_a_one_way_partition_ends_its_session() {
+    fn the_leader_stops_renewing_the_lease_of_a_runner_that_has_received_no_answer_for_a_whole_lease() {
         let leases = Leases::take_over(Instant::now(), LEASE, [(key(), LEASE)]);
         assert!(leases.may_answer(&key(), LEASE));
         assert!(!leases.may_answer(&key(), LEASE + Duration::from_millis(1)));
     }
 
     #[test]
-    fn a_new_leader_honours_a_stored_lease_and_a_shorter_one_counts_from_its_report() {
+    fn a_new_leader_honours_a_stored_lease_and_counts_a_shortened_lease_from_when_it_was_reported() {
         let start = Instant::now();
         let long = LEASE * 30;
         let mut leases = Leases::take_over(start, LEASE, [(key(), long)]);

@@ -1,6 +1,6 @@
-//! The leader's side of sessions. It grants sessions, answers requests to renew a lease (beats), and ends sessions
-//! whose lease has run out. It also sends the list of children that should run to each node's runner, which starts and
-//! stops them.
+//! Implements the leader's side of sessions.
+//! It grants sessions, answers requests to renew a lease (beats), and ends sessions whose lease has run out. It also
+//! sends the list of children that should run to each node's runner, which starts and stops them.
 //!
 //! ```text
 //!   runner ◄─ streams ─► [serve] ──► proposer         new sessions, reports of nodes

@@ -1,5 +1,4 @@
-//! Remembers which children a node was last told to run (its desired state), so that the next message holds only the
-//! changes.
+//! Remembers the desired state that a node was last sent, so that the next message holds only the changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

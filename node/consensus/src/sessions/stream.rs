@@ -1,5 +1,6 @@
-//! Serves the streams of one node's runner, which starts and stops that node's children. Its reports go to the
-//! proposer, which writes the log, and its lease renewals (beats) go to the lease task. The leader's messages go back.
+//! Serves the streams of one node's runner, which starts and stops that node's children.
+//! Its reports go to the proposer, which writes the log, and its lease renewals (beats) go to the lease task. The
+//! leader's messages go back.
 //!
 //! ```text
 //!   stream ══ [read] ───► [serve_session] ──► proposer        or [beats] ──► lease task

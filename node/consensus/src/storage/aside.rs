@@ -71,7 +71,7 @@ mod tests {
     use crate::storage::identity::DataFolder;
 
     #[test]
-    fn a_move_that_stops_halfway_never_leaves_the_old_id_and_overwrites_nothing() {
+    fn an_interrupted_move_of_damaged_files_never_keeps_the_old_raft_id_or_overwrites_earlier_files() {
         for done in 1..=MOVED.len() {
             let folder = tempfile::tempdir().unwrap();
             let data = folder.path();

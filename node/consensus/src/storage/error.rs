@@ -1,4 +1,4 @@
-//! The errors of the Raft log and of snapshots.
+//! Defines the errors of the Raft log and of snapshots.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! The stored form of openraft's values. They are converted to Pando's own types first, so that an upgrade of openraft
-//! changes no byte on disk.
+//! Defines the stored form of openraft's values.
+//! They are converted to Pando's own types first, so that an upgrade of openraft changes no byte on disk.
 //!
 //! ```text
 //!   log id, vote   = mark | fields (little endian) | CRC32C           fixed size, checked before use
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_payload_comes_back_and_keeps_its_bytes() {
+    fn every_kind_of_log_payload_round_trips_and_keeps_its_encoding() {
         let stamp = Stamp {
             at: Duration::from_millis(1500),
             wall: 7,

@@ -1,4 +1,5 @@
-//! The file `node.last`, which says how much the log must hold at least. A log cannot show that it has become shorter.
+//! Defines the file `node.last`, which says how much the log must hold at least.
+//! A log cannot show that it has become shorter.
 //!
 //! ```text
 //!   Raft id | vote | log id | CRC32C | zeros
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_never_goes_back_and_holds_only_for_its_raft_id() {
+    fn the_recorded_last_entry_never_decreases_and_applies_only_to_its_own_raft_id() {
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path();
         at(9).store(data, 1).unwrap();
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_never_demands_another_entry() {
+    fn a_damaged_last_entry_file_is_ignored_or_yields_the_original_entry() {
         let folder = tempfile::tempdir().unwrap();
         at(9).store(folder.path(), 1).unwrap();
         let good = fs::read(folder.path().join(FILE)).unwrap();

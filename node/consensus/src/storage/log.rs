@@ -1,4 +1,4 @@
-//! The Raft log on disk. [`LogStore`] implements openraft's `RaftLogStorage`.
+//! Implements the Raft log on disk. [`LogStore`] implements openraft's `RaftLogStorage`.
 //!
 //! ```text
 //!   Raft ── append ──► tail in memory ──► queue ──► pando-storage: write, sync ──► answer

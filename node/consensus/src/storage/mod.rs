@@ -1,4 +1,4 @@
-//! The files of a node's data folder: its identity, the Raft log, and snapshots of the state.
+//! Manages the files of a node's data folder: its identity, the Raft log, and snapshots of the state.
 //!
 //! ```text
 //!   data folder

@@ -1,5 +1,5 @@
-//! Decides when to take a snapshot and how much of the log to purge. It counts bytes, so that disk and memory use stay
-//! bounded.
+//! Decides when to take a snapshot and how much of the log to purge.
+//! It counts bytes, so that disk and memory use stay bounded.
 //!
 //! ```text
 //!   log files:   [────][────][────][────][──
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_that_holds_the_snapshot_never_makes_the_next_one_due() {
+    fn the_log_file_that_contains_the_snapshot_position_does_not_count_towards_the_next_snapshot() {
         let mut just_taken = reading(1, Some(0), &[]);
         just_taken.log.files[0].bytes = 10_000;
         assert!(!step(&just_taken, &LIMITS).take_snapshot);

@@ -1,5 +1,5 @@
-//! A snapshot is one file with the state at one position of the log. A new snapshot is verified completely before it
-//! replaces the old one.
+//! A snapshot is one file with the state at one position of the log.
+//! A new snapshot is verified completely before it replaces the old one.
 //!
 //! ```text
 //!   build:    parts(&cluster) ──► snapshot-1.tmp ──► fsync ──► verify ──► rename to `snapshot` ──► fsync of the folder

@@ -1,4 +1,4 @@
-//! The byte format of the records in the write-ahead log.
+//! Defines the byte format of the records in the write-ahead log.
 //!
 //! ```text
 //!   log id  = mark | term | node | index | CRC32C            vote = mark | term | node | committed | CRC32C

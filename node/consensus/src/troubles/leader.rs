@@ -1,5 +1,5 @@
-//! Runs on each voter, and acts on what only the leader knows or may write: refused twins, troubles with disks, and a
-//! restore of the data folders.
+//! Acts on the faults that only the leader knows or may record.
+//! These are duplicate node processes, disk faults, and a restore of the data folders. This code runs on each voter.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

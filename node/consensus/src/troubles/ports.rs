@@ -1,5 +1,6 @@
-//! Finds nodes whose TCP port is blocked. It also remembers the nodes to which a connection has failed, so that
-//! connections to a service go to other nodes first.
+//! Finds nodes whose TCP port is blocked.
+//! It also remembers the nodes to which a connection has failed, so that connections to a service go to other nodes
+//! first.
 //!
 //! The leader tries the ports of the other nodes in turn. Every node tries a port again after a connection to it has
 //! failed.

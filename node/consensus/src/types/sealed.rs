@@ -1,4 +1,4 @@
-//! A batch of commands in encoded form. The leader encodes it once, and each voter decodes it once.
+//! Defines a batch of commands in encoded form. The leader encodes it once, and each voter decodes it once.
 //!
 //! ```text
 //!   proposer ── seals ──► log (bytes) ──► frame to a follower: log id | bytes ──► log there (bytes)

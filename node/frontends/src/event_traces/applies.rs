@@ -1,5 +1,6 @@
-//! The trace of an applied spec. The span `apply TREE` lasts until all children are ready. Each child that was not
-//! ready has a span inside it, which shows what the child waited for.
+//! Builds the trace of an applied spec.
+//! The span `apply TREE` lasts until all children are ready. Each child that was not ready has a span inside it, which
+//! shows what the child waited for.
 //!
 //! ```text
 //!   apply t ────────────────────────────────────────

@@ -1,5 +1,5 @@
-//! The last span of a message that became a dead letter. It lists all stored attempts, including those whose node was
-//! lost before it could export a span.
+//! Builds the last span of a message that became a dead letter.
+//! It lists all stored attempts, including those whose node was lost before it could export a span.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

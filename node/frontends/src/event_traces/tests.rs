@@ -198,7 +198,7 @@ fn a_child_that_does_not_become_ready_gets_a_span_with_the_reason() {
 }
 
 #[test]
-fn the_first_trees_of_two_clusters_of_one_name_are_two_traces() {
+fn two_clusters_with_the_same_name_use_different_trace_ids_for_their_first_apply() {
     let first = |wall| {
         let mut scenario = Scenario {
             wall,

@@ -1,4 +1,5 @@
-//! TLS for `--https`. A client may show a certificate of the cluster. The server's certificate can be renewed while it runs.
+//! Provides TLS for `--https`.
+//! A client may show a certificate of the cluster. The server's certificate can be renewed while it runs.
 
 use std::io;
 use std::path::{Path, PathBuf};

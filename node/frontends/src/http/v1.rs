@@ -1,4 +1,4 @@
-//! The routes of the HTTP API. One line both serves a route and adds it to the OpenAPI document.
+//! Serves the routes of the HTTP API. One line both serves a route and adds it to the OpenAPI document.
 
 #![allow(unused_qualifications, reason = "utoipa generates qualified names")]
 

@@ -1,4 +1,4 @@
-//! The metrics of jobs.
+//! Exports the metrics of jobs.
 
 use pando_protocol::job::JobRow;
 use pando_supervision::{Cluster, report};

@@ -1,5 +1,5 @@
-//! The metrics of mailboxes. Each mailbox has one series per metric, or one per cause or payer. Single messages and
-//! workers never get a series.
+//! Exports the metrics of mailboxes.
+//! Each mailbox has one series per metric, or one per cause or payer. Single messages and workers never get a series.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;

@@ -1,4 +1,4 @@
-//! Metrics that say which nodes are up.
+//! Exports metrics that say which nodes are up.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The metrics of rolling updates, dependencies and failed children.
+//! Exports the metrics of rolling updates, dependencies and failed children.
 
 use pando_protocol::ids::Path;
 use pando_supervision::Cluster;

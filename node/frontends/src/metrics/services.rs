@@ -1,4 +1,4 @@
-//! The metrics for the clients of services. Each node counts the clients that connect to it.
+//! Exports the metrics for the clients of services. Each node counts the clients that connect to it.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

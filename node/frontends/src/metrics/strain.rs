@@ -1,4 +1,4 @@
-//! Metrics that show a node under strain: lost leases, and memory.
+//! Exports the metrics for lost leases and for the memory of a node.
 
 use pando_node_runner::lease::loss::LeaseLoss;
 use prometheus_client::metrics::counter::Counter;

@@ -1,4 +1,4 @@
-//! Metrics about children that take nodes down. The labels carry the evidence into the alert.
+//! Exports the metrics for children that are suspected of killing nodes. The labels carry the evidence into the alert.
 
 use pando_protocol::ids::NodeName;
 use pando_supervision::Cluster;

@@ -1,4 +1,4 @@
-//! The metrics for the troubles that a node knows of, and for the problems of the cluster.
+//! Exports the metrics for the troubles that a node knows of, and for the problems of the cluster.
 
 use pando_node_consensus::troubles::TroubleKind;
 use pando_protocol::ids::NodeName;

@@ -1,4 +1,4 @@
-//! The memory and CPU of the children on this node, and the limits that it can enforce.
+//! Exports the memory and CPU of the children on this node, and the limits that it can enforce.
 
 use std::sync::atomic::AtomicU64;
 

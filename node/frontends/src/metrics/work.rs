@@ -1,4 +1,4 @@
-//! Metrics about this voter's own work and its queues.
+//! Exports metrics about this voter's own work and its queues.
 
 use pando_node_consensus::control::Control;
 use prometheus_client::metrics::gauge::Gauge;

@@ -1,4 +1,4 @@
-//! Large buffers that a connection holds only while it has data to pass on.
+//! Provides large buffers that a connection holds only while it has data to pass on.
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice};

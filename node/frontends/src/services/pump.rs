@@ -1,4 +1,4 @@
-//! Copies the bytes of one connection in both directions.
+//! Copies the bytes of one forwarded connection in both directions.
 //!
 //! In a tunnel, the bytes travel in chunks that begin with their length. An empty chunk ends one direction.
 
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_failed_write_limits_the_time_of_the_other_direction() {
+    async fn one_direction_of_a_connection_gets_a_timeout_only_if_a_write_in_the_other_direction_failed() {
         let slow = async || {
             sleep(AFTER_FAILED_WRITE * 2).await;
             Ok(true)

@@ -1,5 +1,6 @@
-//! Notices that the machine at the other end of a connection has vanished. The server behind a service cannot notice
-//! that itself, because its peer is the local node. So it would keep the locks of a dead client.
+//! Notices that the machine at the other end of a connection has vanished.
+//! The server behind a service cannot notice that itself, because its peer is the local node. So it would keep the
+//! locks of a dead client.
 //!
 //! No socket option does this. Keepalive pauses while bytes are unacknowledged, and `TCP_USER_TIMEOUT` also ends a
 //! connection whose reader only pauses.
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_is_rarely_asked_may_be_silent_and_may_miss_one_keepalive() {
+    fn an_idle_connection_survives_one_unanswered_keepalive_but_not_two() {
         let mut silence = Silence::default();
         assert!(stays_open(&mut silence, 120, 0));
         assert!(stays_open(&mut silence, 120, 1));
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_loss_of_a_node_counts_only_until_its_next_packet() {
+    fn after_a_node_is_lost_its_connection_times_out_unless_another_packet_arrives() {
         let mut silence = Silence::default();
         silence.note(1, 0, true);
         assert!(stays_open(&mut silence, 28, 0));

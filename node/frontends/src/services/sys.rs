@@ -1,4 +1,4 @@
-//! The socket calls of services and DNS that have no safe wrapper.
+//! Wraps the socket calls of services and DNS that have no safe wrapper.
 #![allow(unsafe_code)]
 
 use std::io;

@@ -1,4 +1,5 @@
-//! A TLS connection between two nodes. It carries one forwarded connection at a time, and is then used again.
+//! Implements a TLS connection between two nodes.
+//! It carries one forwarded connection at a time, and is then used again.
 //!
 //! ```text
 //!   entry ── mark, handshake ──►          once

@@ -1,4 +1,5 @@
-//! Actions. A button leads to a page that says what will happen, and only the form on that page changes anything.
+//! Carries out the actions behind the buttons of the dashboard.
+//! A button leads to a page that says what will happen, and only the form on that page changes anything.
 
 mod confirmation;
 pub mod letters;

@@ -1,4 +1,4 @@
-//! The address of a page. It holds the whole state of a view, so every view can be bookmarked.
+//! Defines the address of a page. It holds the whole state of a view, so every view can be bookmarked.
 //!
 //! All pages are in one folder and all links are relative, so a proxy may serve them under any prefix.
 

@@ -1,4 +1,4 @@
-//! The style sheet, the script and the icon. They are part of the program.
+//! Serves the style sheet, the script and the icon. They are part of the program.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,4 @@
-//! The frame of every page: navigation, search, the age of the data and the warnings about it.
+//! Renders the frame of every page: navigation, search, the age of the data and the warnings about it.
 
 use std::collections::BTreeMap;
 

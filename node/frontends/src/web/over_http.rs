@@ -1,5 +1,5 @@
-//! Serves browsers that talk to this node directly. They log in with a token or a client certificate, or a proxy
-//! adds a token for them.
+//! Serves browsers that talk to this node directly.
+//! They log in with a token or a client certificate, or a proxy adds a token for them.
 
 use std::sync::Arc;
 use std::time::Duration;

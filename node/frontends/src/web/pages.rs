@@ -1,4 +1,4 @@
-//! The pages. Each is a function from the state and an address to HTML.
+//! Renders the pages of the dashboard. Each is a function from the state and an address to HTML.
 
 mod dead_letters;
 mod events;

@@ -1,4 +1,5 @@
-//! Draws the last hour of some series as SVG. Positions are percentages, so a plot fits any width and its text keeps its size.
+//! Draws the last hour of some series as SVG.
+//! Positions are percentages, so a plot fits any width and its text keeps its size.
 
 use maud::{Markup, html};
 use pando_node_telemetry::trends::{SLOT_MS, SLOTS};
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn an_hour_has_labels_at_the_quarters() {
+    fn a_plot_of_one_hour_has_a_time_label_every_15_minutes() {
         let axis = TimeAxis::hour_until((10 * 60 + 7) * 4 - 1);
         assert_eq!(
             Vec::from_iter(axis.ticks().map(clock)),

@@ -1,4 +1,5 @@
-//! Sorts a list by the column that the parameter `sort` names. The server sorts all rows, and only then cuts out a page.
+//! Sorts a list by the column that the parameter `sort` names.
+//! The server sorts all rows, and only then cuts out a page.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,4 @@
-//! One version of the state with its costly reports. All open pages share it, so each report is made once.
+//! Caches the expensive reports for one version of the state. All open pages share it, so each report is made once.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};

@@ -1,4 +1,4 @@
-//! The small parts that several pages use. `maud` escapes all text, and no page inserts raw HTML.
+//! Provides the small parts that several pages use. `maud` escapes all text, and no page inserts raw HTML.
 
 use std::borrow::Cow;
 use std::ops::Range;

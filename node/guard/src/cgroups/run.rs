@@ -1,4 +1,4 @@
-//! The cgroup of one run: its limits, its counters and its removal.
+//! Manages the cgroup of one run: its limits, its counters and its removal.
 #![expect(clippy::disallowed_methods, reason = "the kernel's own files are on no disk")]
 
 use std::fs::{self, File};

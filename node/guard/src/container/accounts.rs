@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_spec_wins_over_the_image_and_names_come_from_the_image() {
+    fn the_user_in_the_spec_overrides_that_of_the_image_and_user_names_are_looked_up_in_the_image() {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("etc")).unwrap();
         std::os::unix::fs::symlink("/users", root.path().join("etc/passwd")).unwrap();

@@ -1,4 +1,4 @@
-//! The mounts that come from the child's own folder: sent files, and the volumes of its image.
+//! Prepares the mounts that come from the child's own folder: sent files, and the volumes of its image.
 //!
 //! A container can write into that folder, so no link in it is followed.
 
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_in_a_mount_or_in_another_volume_needs_no_folder() {
+    fn an_image_volume_inside_a_mount_or_another_volume_gets_no_folder_of_its_own() {
         let root = tempfile::tempdir().unwrap();
         symlink("/srv", root.path().join("link")).unwrap();
         let mut mount = Mount::default();

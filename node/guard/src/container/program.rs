@@ -1,4 +1,4 @@
-//! Stays with the program of a container: reports its start, passes signals on, and takes its exit code.
+//! Supervises the program of a container: reports its start, forwards signals, and collects its exit code.
 
 use std::fs::File;
 use std::io;

@@ -143,7 +143,7 @@ fn an_outdated_renewal_does_not_shorten_the_lease() {
 }
 
 #[test]
-fn a_reaper_that_does_not_obey_is_killed_and_its_run_counts_as_killed() {
+fn a_reaper_that_ignores_a_kill_order_is_killed_and_its_run_is_reported_as_killed() {
     let mut rules = guarded();
     let kill = GuardInput::Node(ToGuard::Kill { run: run(1) });
     assert_eq!(rules.step(at(10), kill), [GuardAction::Order(run(1), ToReaper::Kill)]);
@@ -242,7 +242,7 @@ fn a_node_that_left_or_ended_its_session_gets_no_obituary() {
 }
 
 #[test]
-fn the_obituary_names_a_fenced_session_because_the_cluster_may_wait_for_its_lease() {
+fn an_obituary_also_lists_a_session_that_was_already_fenced() {
     let mut rules = guarded();
     rules.step(at(1000), GuardInput::Tick);
     rules.step(at(1001), final_report(1));
@@ -271,7 +271,7 @@ fn surviving(number: u64) -> StartOrder {
 }
 
 #[test]
-fn a_surviving_run_outlives_its_session_and_ends_by_an_order_of_its_own() {
+fn a_run_with_on_disconnect_keep_outlives_its_session_until_it_is_stopped_explicitly() {
     for by_order in [false, true] {
         let mut rules = with_survivor();
         let (now, event) = if by_order {
@@ -397,7 +397,7 @@ fn adopt() -> GuardInput {
 }
 
 #[test]
-fn a_limit_counts_from_the_last_renewal_and_nothing_postpones_the_kill_after_it() {
+fn stop_after_counts_from_the_last_lease_renewal_and_nothing_postpones_the_kill_once_it_has_passed() {
     let mut rules = with_limit(LIMIT);
     let gone = [
         FromGuard::Fenced { session: SESSION },
@@ -440,7 +440,7 @@ fn a_limit_counts_from_the_last_renewal_and_nothing_postpones_the_kill_after_it(
 }
 
 #[test]
-fn a_new_session_extends_a_limited_run_only_once_it_has_adopted_it() {
+fn a_new_session_extends_the_stop_after_deadline_of_a_run_only_after_adopting_the_run() {
     for is_adopted in [false, true] {
         let mut rules = with_limit(LIMIT);
         rules.step(at(20_000), renew(NEXT, 21_850));
@@ -457,7 +457,7 @@ fn a_new_session_extends_a_limited_run_only_once_it_has_adopted_it() {
 }
 
 #[test]
-fn a_limit_may_be_shorter_than_the_lease_but_not_than_two_beats() {
+fn stop_after_may_be_shorter_than_the_lease_but_lasts_at_least_two_beats() {
     for (after, due) in [(1_000, 2_000), (1, 1_400)] {
         let mut rules = with_limit(StopLimit {
             after: Duration::from_millis(after),
@@ -469,7 +469,7 @@ fn a_limit_may_be_shorter_than_the_lease_but_not_than_two_beats() {
 }
 
 #[test]
-fn only_a_run_that_may_run_twice_starts_without_a_session() {
+fn only_a_run_with_on_disconnect_continue_may_start_without_a_session() {
     let mut rules = with_limit(LIMIT);
     rules.step(at(3000), final_report(1));
     assert_eq!(
@@ -488,7 +488,7 @@ fn only_a_run_that_may_run_twice_starts_without_a_session() {
 }
 
 #[test]
-fn a_longer_lease_does_not_postpone_a_limit_and_a_renewal_within_it_does() {
+fn each_renewal_moves_the_stop_after_deadline_but_the_length_of_the_lease_does_not() {
     let mut rules = with_limit(LIMIT);
     for sent in [2_000, 3_000] {
         let renewal = Renewal {

@@ -1,4 +1,4 @@
-//! Files in `reserve/` that hold bytes and inodes, until something else has filled the disk. All functions block.
+//! Reserves bytes and inodes with files in `reserve/`, which are released if the disk fills up. All functions block.
 #![expect(clippy::disallowed_methods, reason = "the callers run on threads that may block")]
 
 use std::fs::{self, File};

@@ -1,5 +1,5 @@
-//! The one rule for logs, files, packages and images: they leave a margin on the disk, and the oldest make room for new
-//! ones. The functions that take a file block.
+//! Keeps a margin free on the disk by deleting the oldest logs, files, packages and images to make room for new ones.
+//! The functions that take a file block.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! The free bytes and inodes of a disk, and the levels at which a node acts. See `docs/disks.md#disk-usage`.
+//! Measures the free bytes and inodes of a disk, and the levels at which a node acts. See `docs/disks.md#disk-usage`.
 #![expect(clippy::disallowed_methods, reason = "the callers run on threads that may block")]
 
 use std::fmt;
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_ends_only_well_above_its_beginning_for_bytes_and_for_inodes() {
+    fn a_disk_counts_as_less_full_only_once_its_free_bytes_or_inodes_are_well_above_the_threshold() {
         let steps = [
             (100, Roomy),
             (99, NearlyFull),

@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_founder_of_the_second_cluster_stops() {
+    fn if_two_clusters_meet_only_the_node_that_founded_the_newer_cluster_stops() {
         let founder = node("n1", Some(2), &NEW[..1], true);
         let older = node("n2", Some(1), &OLD, true);
         assert_eq!(verdicts(&older, &founder), [Verdict::Foreign, Verdict::Superseded]);
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_does_not_stop_for_a_cluster_that_has_no_leader_or_is_listed_or_has_another_address_for_it() {
+    fn the_founder_of_a_new_cluster_keeps_running_unless_a_separate_cluster_with_a_leader_lists_its_address() {
         let both_go_on = [Verdict::Foreign, Verdict::Foreign];
         let mut founder = node("n1", Some(2), &NEW[..1], true);
         assert_eq!(verdicts(&node("n3", Some(1), &OLD, false), &founder), both_go_on);
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_an_id_takes_that_of_its_own_cluster_and_no_other() {
+    fn a_node_without_a_cluster_id_adopts_the_id_only_from_its_own_cluster() {
         let upgraded = node("n4", None, &OLD, false);
         let adopts = [Verdict::Adopt(ClusterId(1)), Verdict::Accept];
         assert_eq!(verdicts(&upgraded, &node("n2", Some(1), &OLD[1..], false)), adopts);

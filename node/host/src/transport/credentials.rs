@@ -1,4 +1,4 @@
-//! The certificate of this node. The node loads a renewed certificate from its folder without a restart.
+//! Holds the certificate of this node. The node loads a renewed certificate from its folder without a restart.
 //!
 //! ```text
 //!   folder ──read every 2 s──► [Renewal] ──valid, same node and CA──► Credentials   for dialling, and for TCP

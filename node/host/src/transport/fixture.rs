@@ -1,4 +1,4 @@
-//! Nodes on loopback with certificates of their own, for tests.
+//! Provides nodes on loopback with certificates of their own, for tests.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;

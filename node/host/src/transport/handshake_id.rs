@@ -1,4 +1,4 @@
-//! The cluster id in a TLS handshake over TCP, for obituaries and the tunnels of services.
+//! Carries the cluster id in a TLS handshake over TCP, for obituaries and the tunnels of services.
 //!
 //! The dialling node offers its id as one more application protocol. No node agrees to that protocol, so a build
 //! without cluster ids ignores it.

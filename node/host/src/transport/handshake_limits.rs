@@ -1,4 +1,4 @@
-//! The limit on QUIC handshakes that are under way. Quinn limits only those that nobody has accepted yet.
+//! Implements the limit on QUIC handshakes that are under way. Quinn limits only those that nobody has accepted yet.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! The first stream of a QUIC connection between two nodes. On it they compare their clusters.
+//! Exchanges cluster ids on the first stream of a QUIC connection between two nodes. On it they compare their clusters.
 //!
 //! ```text
 //!   dialling node ── MARK, handshake ──► accepting node

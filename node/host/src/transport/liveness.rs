@@ -1,4 +1,4 @@
-//! TCP connections that show whether a process has died or is only silent. QUIC cannot tell the difference.
+//! Uses TCP connections to tell whether a node process has died or is only silent. QUIC cannot tell the difference.
 //!
 //! ```text
 //!   hold ──TLS, "hold"──► serve        open until one of the processes dies; the kernel closes it within microseconds
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_voter_that_drops_a_notice_does_not_lead() {
+    async fn an_obituary_that_a_voter_drops_unanswered_gets_the_reply_not_leader() {
         let cluster = Cluster::new("grove");
         let mut voter = voter(&cluster, "n1").await;
         let sending = tokio::spawn(send(

@@ -1,4 +1,4 @@
-//! The connections between nodes, and those from clients.
+//! Manages the connections between nodes, and those from clients.
 //!
 //! ```text
 //!   UDP  server            accepts QUIC ──► IncomingStream ──► the code that serves its channel

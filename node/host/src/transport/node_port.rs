@@ -1,4 +1,4 @@
-//! The port on which nodes reach each other, over UDP and TCP. Its sockets are real, or those of a simulator.
+//! Opens the port on which nodes reach each other, over UDP and TCP. Its sockets are real, or those of a simulator.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

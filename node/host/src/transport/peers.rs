@@ -1,5 +1,5 @@
-//! The pool of connections to other nodes. It has one connection for each lane and node, and all callers share one
-//! dial.
+//! Manages the pool of connections to other nodes.
+//! It has one connection for each lane and node, and all callers share one dial.
 //!
 //! ```text
 //!   absent ──asked──► dialling (a task of its own) ──► up ──closed──► absent

@@ -1,4 +1,4 @@
-//! The revoked certificates of nodes, as this node knows them.
+//! Holds the revoked certificates of nodes, as this node knows them.
 //!
 //! A node acts for others and takes part in Raft, so its whole connection is refused. The certificates of people and
 //! programs are checked with each request instead.

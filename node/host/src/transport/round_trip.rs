@@ -1,5 +1,5 @@
-//! Finds out whether a node answers now. An open connection does not show that, because it outlives a broken link for
-//! seconds.
+//! Finds out whether a node answers now.
+//! An open connection does not show that, because it outlives a broken link for seconds.
 
 use std::time::Duration;
 

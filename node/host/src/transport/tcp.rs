@@ -1,4 +1,4 @@
-//! TCP sockets between nodes and to children, for both IPv4 and IPv6.
+//! Opens TCP sockets between nodes and to children, for both IPv4 and IPv6.
 
 use std::io;
 use std::net::SocketAddr;

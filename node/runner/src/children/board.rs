@@ -1,5 +1,5 @@
-//! Shares the status and the resource usage of the runs with the rest of the node. Readers need not send a request to
-//! the thread that renews the lease and manages the runs.
+//! Shares the status and the resource usage of the runs with the rest of the node.
+//! Readers need not send a request to the thread that renews the lease and manages the runs.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -1,5 +1,5 @@
-//! The task behind [`ChildProcesses`](super::ChildProcesses). It turns orders into messages for the guard, and the
-//! guard's messages into events.
+//! Runs the task behind [`ChildProcesses`](super::ChildProcesses).
+//! It turns orders into messages for the guard, and the guard's messages into events.
 
 mod handover;
 

@@ -1,4 +1,4 @@
-//! The node's end of the socket to its guard.
+//! Manages the node's end of the socket to its guard.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_to_the_guard_waits_behind_a_few_starts_and_not_behind_hundreds() {
+    fn a_ping_to_the_guard_overtakes_hundreds_of_queued_starts() {
         let mut outbox = with_starts(300);
         assert_eq!(send(&mut outbox), STARTS_AT_ONCE);
         outbox.push_small(&ToGuard::Call { number: 1 });

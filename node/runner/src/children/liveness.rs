@@ -1,5 +1,5 @@
-//! Checks the liveness of a ready run. The cluster decides whether to stop an unhealthy run, so the checks continue
-//! until it does.
+//! Checks the liveness of a ready run.
+//! The cluster decides whether to stop an unhealthy run, so the checks continue until it does.
 
 use std::time::Duration;
 

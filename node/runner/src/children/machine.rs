@@ -1,5 +1,4 @@
-//! What running children needs from the machine: the clock for leases, signals and a guard process. A simulation
-//! replaces them.
+//! Gives the runner access to the lease clock, to signals and to a guard process. A simulation replaces them.
 
 use std::collections::HashSet;
 use std::fmt::Debug;

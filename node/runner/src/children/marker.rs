@@ -1,4 +1,5 @@
-//! The marker in the folder of a child with `place.stay`. It shows that the folder is the one in which the child ran.
+//! Manages the marker in the folder of a child with `place.stay`.
+//! It shows that the folder is the one in which the child ran.
 
 #![expect(clippy::disallowed_methods, reason = "on the disk threads")]
 

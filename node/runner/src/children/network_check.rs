@@ -1,4 +1,4 @@
-//! HTTP and TCP checks. They need no process, use no proxy and follow no redirect.
+//! Runs health checks over HTTP and TCP. They need no process, use no proxy and follow no redirect.
 
 use std::io;
 use std::time::Duration;

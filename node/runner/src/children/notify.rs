@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_notification_counts_only_from_the_tree_it_is_about() {
+    fn the_sender_of_a_notification_must_be_a_descendant_of_the_run() {
         let mut child = Command::new("cat")
             .stdin(Stdio::piped())
             .stdout(Stdio::null())

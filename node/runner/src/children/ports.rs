@@ -1,4 +1,4 @@
-//! The ports of the runs on this node, and the connections that the node has made to them.
+//! Tracks the ports of the runs on this node, and the connections that the node has made to them.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};

@@ -1,5 +1,5 @@
-//! Runs a *probe*, which is the command of an `exec` health check. Keeps the end of its output, and describes its
-//! failure.
+//! Runs a *probe*, which is the command of an `exec` health check.
+//! Keeps the end of its output, and describes its failure.
 
 use std::io;
 use std::os::fd::OwnedFd;

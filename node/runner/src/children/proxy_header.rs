@@ -1,4 +1,4 @@
-//! The header of the PROXY protocol, which tells a child who its client is.
+//! Defines the header of the PROXY protocol, which tells a child who its client is.
 
 use std::fmt;
 use std::io;
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_versions_name_both_ends_in_the_family_of_the_client() {
+    fn proxy_protocol_v1_and_v2_headers_give_both_addresses_in_the_ip_family_of_the_client() {
         let header = |ends, version| ClientAddresses::parse(ends).unwrap().header(version);
         let mapped = "[::ffff:10.0.0.1]:258 [::ffff:10.0.0.2]:80";
         assert_eq!(

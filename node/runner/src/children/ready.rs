@@ -1,5 +1,6 @@
-//! Finds out when a run is ready. Depending on its spec, the node repeats a command or a network check until that
-//! succeeds, or waits for `READY=1` on the run's `sd_notify` socket.
+//! Finds out when a run is ready.
+//! Depending on its spec, the node repeats a command or a network check until that succeeds, or waits for `READY=1` on
+//! the run's `sd_notify` socket.
 
 use std::future::pending;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The sockets and tasks of one run on this node. [`RunRules`] makes the decisions, and [`LocalRun`] does the I/O.
+//! Manages the sockets and tasks of one run on this node.
+//! [`RunRules`] makes the decisions, and [`LocalRun`] does the I/O.
 
 mod checks;
 mod handover;

@@ -1,5 +1,5 @@
-//! Each run gets a random secret, with which it authenticates its requests on the node's local socket. The secrets
-//! exist only in memory, and a secret becomes invalid when its run ends.
+//! Each run gets a random secret, with which it authenticates its requests on the node's local socket.
+//! The secrets exist only in memory, and a secret becomes invalid when its run ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

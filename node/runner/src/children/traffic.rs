@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_longer_drain_lets_an_answer_pause_for_longer() {
+    async fn a_longer_drain_timeout_lengthens_the_silence_after_which_connections_count_as_idle() {
         for (drain, quiet) in [(1, 1), (5, 1), (30, 6)] {
             let traffic = RunTraffic::default();
             traffic.until_idle(Duration::from_secs(drain)).await;

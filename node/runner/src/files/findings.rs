@@ -1,4 +1,4 @@
-//! What the unpacking of an archive has found that makes only some specs refuse it. All functions block.
+//! Records the properties of an unpacked archive that some specs refuse and others accept. All functions block.
 //!
 //! Specs share an unpacked archive, so the findings are stored beside its content.
 #![expect(

@@ -1,4 +1,4 @@
-//! A folder of files that are named by their checksums. All its functions block.
+//! Manages a folder of files that are named by their checksums. All its functions block.
 #![expect(clippy::disallowed_methods, reason = "the lint checks the callers of `FileFolder`")]
 
 use std::fs::{self, File, Permissions};
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_content_is_neither_stored_nor_kept() {
+    fn a_file_with_a_wrong_checksum_is_refused_when_received_and_deleted_when_read() {
         let data = tempfile::tempdir().unwrap();
         let stored = FileFolder::stored(data.path());
         let file = stored.put(b"right").unwrap();

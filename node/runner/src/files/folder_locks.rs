@@ -1,4 +1,4 @@
-//! Lets one step at a time work in a child's folder, and limits the threads of all such steps.
+//! Allows one file operation at a time in a child's folder, and limits the threads of all such operations.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, Weak};
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_step_waits_only_for_its_own_folder() {
+    fn a_short_file_operation_waits_only_for_operations_in_the_same_folder() {
         let folder_locks = FolderLocks::default();
         let take = |folder: &str, length| folder_locks.take(folder, length).now_or_never();
         let slow = Vec::from_iter((0..AT_ONCE).map(|worker| take(&format!("web/{worker}"), StepLength::Long).unwrap()));

@@ -1,4 +1,5 @@
-//! Remembers which content the specs of the cluster name. A cache must keep it, because a URL may stop working.
+//! Remembers which file content the specs of the cluster refer to.
+//! A cache must keep it, because a URL may stop working.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;

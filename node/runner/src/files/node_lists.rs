@@ -1,4 +1,4 @@
-//! The lists in `files/installed` that builds without a [ledger](super::ledger) know. All functions block.
+//! Handles the lists in `files/installed`, which builds without a [ledger](super::ledger) use. All functions block.
 //!
 //! They fill the ledger of a folder that such a build has written, and they stay current for the way back.
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]

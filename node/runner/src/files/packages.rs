@@ -1,5 +1,5 @@
-//! Fetches and unpacks packages, which are the archives and container images that a spec names, and copies the content
-//! of the archives into the folders of children.
+//! Fetches and unpacks the archives and container images that a spec names, which are called packages.
+//! It copies the content of the archives into the folders of children.
 
 use std::sync::Arc;
 use std::time::Duration;

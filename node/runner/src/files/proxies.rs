@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn no_proxy_takes_domains_networks_and_ports() {
+    fn the_no_proxy_variable_matches_domains_networks_and_ports() {
         for (list, direct, proxied) in [
             ("corp.test", "files.corp.test", "notcorp.test"),
             ("x.test, .Corp.test", "CORP.test.", "corp.test.org"),

@@ -1,5 +1,5 @@
-//! Runs a long operation, such as a download, once for all tasks that need it at the same time. The operation continues
-//! even if all of them stop waiting.
+//! Runs a long operation, such as a download, once for all tasks that need it at the same time.
+//! The operation continues even if all of them stop waiting.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -132,7 +132,7 @@ async fn a_link_replaces_a_folder_only_if_the_child_has_no_data_there() {
 }
 
 #[tokio::test]
-async fn a_file_of_a_package_returns_when_no_small_file_covers_it() {
+async fn a_packaged_file_is_restored_once_the_spec_no_longer_overrides_it_with_a_single_file() {
     let child = Child::new();
     for (small, expected) in [(&[("app.ini", "small")][..], "small"), (&[], "packed")] {
         child.deploy(&[("app.ini", Regular, "packed")], small).await.unwrap();
@@ -141,7 +141,7 @@ async fn a_file_of_a_package_returns_when_no_small_file_covers_it() {
 }
 
 #[tokio::test]
-async fn a_run_that_waits_for_its_folder_says_so() {
+async fn a_run_that_waits_for_the_lock_of_its_folder_has_the_status_writes_its_files() {
     let child = Child::new();
     let lock = child.files.folder_locks.take("t/a", StepLength::Long).await;
     let mut deploy = Box::pin(child.deploy(&[], &[]));

@@ -1,4 +1,5 @@
-//! Decides what happens at each path that a spec sends. See `docs/files.md#if-the-child-changes-a-file`. All functions block.
+//! Decides whether each file of a spec is written or the child's version is kept.
+//! See `docs/files.md#if-the-child-changes-a-file`. All functions block.
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_gets_a_plain_request_and_each_redirect_chooses_its_own_way() {
+    fn an_http_url_is_sent_to_the_proxy_without_a_tunnel_and_the_proxy_is_chosen_again_for_each_redirect() {
         let (direct, at_server) = serve(vec!["200 OK".into()]);
         let redirects =
             ["../b?x=1".into(), format!("http://{direct}/c")].map(|to| format!("302 Found\r\nLocation: {to}"));

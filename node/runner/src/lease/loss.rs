@@ -1,4 +1,4 @@
-//! Why a running node lost its lease, as far as the node itself can tell.
+//! Determines why a running node lost its lease, as far as the node itself can tell.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

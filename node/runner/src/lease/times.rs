@@ -1,4 +1,4 @@
-//! The length of a lease, and the times that follow from it.
+//! Defines the length of a lease, and the times that follow from it.
 
 use std::time::Duration;
 

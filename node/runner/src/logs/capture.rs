@@ -336,7 +336,7 @@ mod tests {
     use crate::logs::{log_folder, unwritten};
 
     #[tokio::test(start_paused = true)]
-    async fn a_disk_that_hangs_holds_up_an_ending_by_one_limit_and_the_lost_lines_are_counted() {
+    async fn a_hung_disk_delays_the_end_of_output_capture_by_one_timeout_and_the_lost_lines_are_counted() {
         let data = tempfile::tempdir().unwrap();
         let path = "/shop/web".parse().unwrap();
         let folder = log_folder(data.path(), &path);

@@ -1,4 +1,4 @@
-//! The format of a log file.
+//! Defines the format of a log file.
 //!
 //! ```text
 //!   # series 2871 offset 10485700         only after a rotation: the position at which this file begins

@@ -86,7 +86,7 @@ fn read(reader: &mut LogReader) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_follower_reads_every_file_and_says_how_much_was_deleted_before_that() {
+async fn a_log_follower_reads_across_rotations_and_reports_the_bytes_deleted_before_it_read_them() {
     let (data, writer) = start(1);
     let mut reader = follow(&data, 0);
     for lines in [["a", "b", "c"], ["d", "e", "f"]] {

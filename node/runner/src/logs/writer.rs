@@ -1,5 +1,4 @@
-//! Writes the output of all children on one thread, so that a full or hanging disk blocks neither a child nor the
-//! lease.
+//! Writes the output of all children on one thread. A full or hanging disk thus blocks neither a child nor the lease.
 //!
 //! ```text
 //!   capture ── lines ──► bounded queue ──► thread ──► <data>/logs/…/output.log

@@ -1,6 +1,6 @@
-//! Identifies the environment (the *scope*) in which a node process runs. At its start, a node takes the guard's lock
-//! and searches for leftover processes (a *sweep*). A free lock and an empty search prove that the previous node
-//! process has left no children only if both processes have the same scope.
+//! Identifies the environment (the *scope*) in which a node process runs.
+//! At its start, a node takes the guard's lock and searches for leftover processes (a *sweep*). A free lock and an
+//! empty search prove that the previous node process has left no children only if both processes have the same scope.
 //!
 //! A data folder can be copied, or restored on another machine, while the original node keeps running. The lock of the
 //! copy is then free, and a sweep finds no process, but neither fact proves anything.
@@ -181,7 +181,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_new_boot_proves_only_on_a_machine_that_is_known_to_be_the_same() {
+    fn a_reboot_proves_that_old_processes_are_gone_only_on_the_same_machine_and_data_folder() {
         let here = ProcessScope {
             boot: "next".into(),
             device: 9,

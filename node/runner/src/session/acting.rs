@@ -1,5 +1,5 @@
-//! Starts and stops runs to match the leader's list of what should run on this node, and reports to the cluster what
-//! happens to them.
+//! Starts and stops runs to match the leader's list of what should run on this node.
+//! It reports to the cluster what happens to them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

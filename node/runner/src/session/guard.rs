@@ -1,5 +1,6 @@
-//! Handles the guard's messages. If the guard is late, the node kills the children that need fencing in its place. If
-//! the guard hangs for good, the node exits.
+//! Handles the guard's messages.
+//! If the guard is late, the node kills the children that need fencing in its place. If the guard hangs for good, the
+//! node exits.
 
 use std::time::Duration;
 

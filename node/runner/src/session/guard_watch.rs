@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_that_confirms_no_kill_time_is_late_after_half_a_lease_and_hangs_much_later() {
+    fn a_guard_that_does_not_confirm_a_renewal_counts_as_late_after_half_a_lease_and_as_hung_after_a_lease_plus_30_s() {
         let mut watch = GuardWatch::new(LEASE, at(0));
         watch.sent_kill_time(at(100));
         watch.sent_kill_time(at(900));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_that_answers_no_ping_for_half_a_lease_is_late_whatever_it_answered_before() {
+    fn a_guard_counts_as_late_once_any_ping_is_unanswered_for_half_a_lease() {
         let mut watch = GuardWatch::new(LEASE, at(0));
         for ms in [0, 200, 400] {
             watch.ping(at(ms));
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fence_is_missed_a_tenth_of_a_second_after_the_node_has_seen_the_kill_time_pass() {
+    fn the_guard_has_100_ms_after_the_kill_time_to_report_that_it_has_fenced() {
         let mut watch = GuardWatch::new(LEASE, at(0));
         watch.confirmed(SESSION, at(5_000));
         watch.fenced(SessionId(1));
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_that_is_late_already_gets_no_further_time_for_its_fence() {
+    fn a_guard_that_is_already_late_must_have_fenced_by_the_kill_time_without_a_grace_period() {
         let mut watch = GuardWatch::new(LEASE, at(0));
         watch.confirmed(SESSION, at(1_800));
         watch.ping(at(0));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_after_the_order_to_end_a_session_replaces_the_fence() {
+    fn the_node_stops_expecting_a_fence_once_the_guard_answers_a_ping_sent_after_the_session_ended() {
         let mut watch = GuardWatch::new(LEASE, at(0));
         watch.confirmed(SESSION, at(1_800));
         watch.ping(at(0));

@@ -1,5 +1,6 @@
-//! The orderly shutdown of a node. It reports `Leaving` to the cluster, starts no more runs, and stops its children in
-//! the order that the leader gives, newest first. If no leader answers or time runs out, it stops them all at once.
+//! Implements the orderly shutdown of a node.
+//! It reports `Leaving` to the cluster, starts no more runs, and stops its children in the order that the leader gives,
+//! newest first. If no leader answers or time runs out, it stops them all at once.
 //!
 //! ```text
 //!   Leaving ──► stops runs as ordered ──► all stopped and confirmed ── Left ──► confirmed: exit

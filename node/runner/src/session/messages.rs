@@ -1,5 +1,4 @@
-//! Sends lease renewal requests (beats) and reports about runs (observations) to the voters, and handles their
-//! messages.
+//! Sends beats and observations to the voters, and handles their messages.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! Stores the node's reports about its runs (observations) until the leader confirms them, so that lost ones can be
-//! sent again.
+//! Stores the node's observations until the leader confirms them, so that lost ones can be sent again.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -162,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outbox_keeps_what_is_not_confirmed_in_order() {
+    fn confirmed_observations_leave_the_outbox_and_unconfirmed_ones_stay() {
         let mut outbox = Outbox::default();
         for _ in 0..3 {
             outbox.push(Observation::Leaving, at(0));

@@ -1,5 +1,6 @@
-//! Ends a session. The guard kills its processes, except for the runs whose `on_disconnect` lets them continue. The
-//! next session takes those runs over.
+//! Ends a session.
+//! The guard kills its processes, except for the runs whose `on_disconnect` lets them continue. The next session takes
+//! those runs over.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The runs on this node under one session.
+//! Tracks the runs on this node under one session.
 
 mod cut_off;
 mod handover;
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_is_over_stays_known_until_no_state_names_it() {
+    fn an_ended_run_is_remembered_until_the_desired_state_no_longer_lists_it() {
         let mut runs = SessionRuns::default();
         runs.schedule_start(wanted(1, None, 0), Instant::now());
         runs.exited(&"/t/a".parse().unwrap(), Incarnation(1), Instant::now(), None);

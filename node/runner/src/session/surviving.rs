@@ -1,5 +1,5 @@
-//! Carries *surviving* runs from one session to the next. A run survives a disconnect if its `on_disconnect` is not
-//! `"stop"`.
+//! Carries *surviving* runs from one session to the next.
+//! A run survives a disconnect if its `on_disconnect` is not `"stop"`.
 //!
 //! ```text
 //!   Held(s1) ── s1 is over ──► Asking ── s2 is granted ──► Held(s2) with an Adoption ── it is applied ──► Held(s2)

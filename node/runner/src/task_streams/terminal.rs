@@ -1,4 +1,4 @@
-//! The pseudo-terminal of a task.
+//! Manages the pseudo-terminal of a task.
 
 use std::io;
 use std::os::fd::OwnedFd;

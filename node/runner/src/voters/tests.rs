@@ -132,7 +132,7 @@ async fn neither_unread_messages_nor_a_flood_of_others_delays_a_beat_or_its_answ
 }
 
 #[tokio::test]
-async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
+async fn a_closed_mail_or_session_stream_is_reopened_without_closing_the_lease_stream() {
     let cluster = Cluster::new("grove");
     let near = cluster.node("n1");
     let mut far = cluster.node("n2");
@@ -207,7 +207,7 @@ async fn a_stream_that_ends_alone_is_made_again_and_the_one_of_beats_stays() {
 }
 
 #[tokio::test]
-async fn a_node_takes_no_detour_after_an_outage_of_all_voters_but_after_the_loss_of_one() {
+async fn a_node_takes_a_detour_if_one_voter_is_unreachable_but_not_after_an_outage_of_all_voters() {
     let cluster = Cluster::new("grove");
     let near = cluster.node("n1");
     let addresses = ["n2", "n3"].map(|name| (name, reusable_address().to_string()));

@@ -1,4 +1,4 @@
-//! The settings of a worker that its node enforces.
+//! Defines the settings of a worker that its node enforces.
 
 use std::time::Duration;
 

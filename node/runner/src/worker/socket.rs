@@ -1,5 +1,5 @@
-//! The sockets of workers. Each run has its own, in a folder that only the node's user may enter. The socket is removed
-//! when the run ends.
+//! Manages the sockets of workers.
+//! Each run has its own, in a folder that only the node's user may enter. The socket is removed when the run ends.
 //!
 //! Creating or removing a socket file can block, so both run on the node's threads for disk I/O.
 

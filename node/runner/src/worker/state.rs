@@ -1,5 +1,5 @@
-//! The node's side of the worker protocol, for one run. It tracks the run's messages and timeouts, and has no I/O and
-//! no clock.
+//! Implements the node's side of the worker protocol, for one run.
+//! It tracks the run's messages and timeouts, and has no I/O and no clock.
 //!
 //! ```text
 //!   new   ──► waiting ── a line ──► given ── started ──► started ── done, failed, returned ──► settled

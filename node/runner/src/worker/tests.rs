@@ -157,7 +157,7 @@ async fn many_messages_go_to_a_worker_and_their_settlements_come_back_in_order()
 }
 
 #[tokio::test]
-async fn megabytes_without_an_end_of_line_are_dropped_and_end_in_a_verdict() {
+async fn a_worker_that_sends_megabytes_without_a_newline_is_killed_for_invalid_lines() {
     let mut worker = SimulatedWorker::ready().await;
     let megabyte = vec![b'x'; 1 << 20];
     let mut sent = 0;
@@ -308,7 +308,7 @@ async fn a_worker_that_does_not_read_holds_up_neither_its_stop_nor_its_end() {
 }
 
 #[tokio::test]
-async fn there_is_one_connection_and_the_socket_is_gone_with_it() {
+async fn the_socket_of_a_worker_is_removed_after_its_first_connection() {
     let worker = SimulatedWorker::ready().await;
     assert!(!worker.path.exists());
     assert!(UnixStream::connect(&worker.path).await.is_err());
@@ -341,7 +341,7 @@ async fn a_worker_that_never_connects_leaves_no_socket() {
 }
 
 #[tokio::test]
-async fn the_rust_client_works_through_what_it_is_given() {
+async fn a_worker_built_with_the_rust_library_settles_all_its_messages() {
     use pando_protocol::worker::{Failure, Worker};
     let data = tempfile::tempdir().unwrap();
     let socket = SocketFolder::open(data.path(), "mark")

@@ -1,5 +1,5 @@
-//! Limits the messages that a worker in a pool holds at once. This limit, the *window*, can be lower than the worker's
-//! prefetch.
+//! Limits the messages that a worker in a pool holds at once.
+//! This limit, the *window*, can be lower than the worker's prefetch.
 //!
 //! The node cannot take back a message that it has written to the socket. If the worker is busy with a long job, that
 //! message waits although other workers are idle. So a worker gets as many messages as it handles at once, and extra

@@ -1,4 +1,4 @@
-//! Tokens, revoked certificates, and the record of who made a request.
+//! Applies the commands about tokens and revoked certificates, and records who made a request.
 
 use std::sync::Arc;
 

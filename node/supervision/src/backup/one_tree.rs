@@ -1,5 +1,5 @@
-//! Restores one tree of a backup into a running cluster. The tree's spec is applied, the tree is stopped, and its saved
-//! mailboxes are added.
+//! Restores one tree of a backup into a running cluster.
+//! The tree's spec is applied, the tree is stopped, and its saved mailboxes are added.
 
 use std::sync::Arc;
 use std::time::Duration;

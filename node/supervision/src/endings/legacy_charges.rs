@@ -1,5 +1,6 @@
-//! Charges restart budgets for earlier crashes of workers. Only versions of the state machine before 7 do this. They
-//! could wait for the results of later messages before they blamed a crash on the worker or on a message.
+//! Charges restart budgets for earlier crashes of workers.
+//! Only versions of the state machine before 7 do this. They could wait for the results of later messages before they
+//! blamed a crash on the worker or on a message.
 
 use std::sync::Arc;
 

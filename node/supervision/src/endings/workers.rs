@@ -1,4 +1,4 @@
-//! The results that workers report, and restarts that no budget pays for.
+//! Handles the results that workers report, and restarts that no budget pays for.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! A *chore* applies one operation to all messages of a mailbox. Each log entry handles only a batch, so that no entry
-//! takes long.
+//! A *chore* applies one operation to all messages of a mailbox.
+//! Each log entry handles only a batch, so that no entry takes long.
 //!
 //! ```text
 //!   close, purge, changed limit ──► a chore begins, and covers the messages that exist now

@@ -1,5 +1,5 @@
-//! The context in which the rules for mailboxes run. These rules never start or stop a child, and never charge its
-//! budget.
+//! Defines the context in which the rules for mailboxes run.
+//! These rules never start or stop a child, and never charge its budget.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! Cron schedules. The leader computes when a schedule is due. This module then sends the schedule's message.
-//! `tree/cron_jobs.rs` starts the jobs.
+//! Sends the messages of cron schedules.
+//! The leader computes when a schedule is due. This module then sends the schedule's message. `tree/cron_jobs.rs`
+//! starts the jobs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Applies the effects of a `done` result: a new state for the message's key, and follow-up messages. Either all
-//! effects are applied, or none.
+//! Applies the effects of a `done` result: a new state for the message's key, and follow-up messages.
+//! Either all effects are applied, or none.
 
 use std::collections::{BTreeMap, BTreeSet};
 

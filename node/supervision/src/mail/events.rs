@@ -1,5 +1,5 @@
-//! Limits how many events one mailbox causes. The cluster keeps only its newest events, so a flood of dead letters
-//! would otherwise push out all others.
+//! Limits how many events one mailbox causes.
+//! The cluster keeps only its newest events, so a flood of dead letters would otherwise push out all others.
 
 use std::time::Duration;
 

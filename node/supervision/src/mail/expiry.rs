@@ -1,4 +1,4 @@
-//! A message that still waits when its expiry has passed becomes a dead letter.
+//! Turns a message into a dead letter if it still waits when its expiry has passed.
 
 use pando_protocol::ids::Path;
 use pando_protocol::mail::DeathKind;

@@ -1,5 +1,5 @@
-//! The numbers and ids of messages. A mailbox remembers an id for a while, so that a repeated send is accepted only
-//! once.
+//! Assigns the numbers and ids of messages.
+//! A mailbox remembers an id for a while, so that a repeated send is accepted only once.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The handling of failed messages before version 7 of the state machine. Voters need it to replay older logs, so
-//! nothing in here may change.
+//! Handles failed messages as the state machine did before version 7.
+//! Voters need it to replay older logs, so nothing in here may change.
 //!
 //! From version 7 on, the fields that this code uses are empty, so most of the functions below do nothing. The others
 //! are called only if [`Mail::is_legacy`] holds.

@@ -1,4 +1,4 @@
-//! A new version of a worker is judged by new messages, and ends the retry delays that the old one has caused.
+//! Judges a new version of a worker by new messages, and ends the retry delays that the old version caused.
 
 use pando_protocol::ids::Path;
 

@@ -1,6 +1,6 @@
-//! Backpressure for workers that send follow-up messages or store state. Their result is never refused because the
-//! *target*, the mailbox that it writes to, is full. Instead, the worker's own mailbox pauses its deliveries while the
-//! target holds more than twice its `max_messages` or `max_bytes`.
+//! Implements backpressure for workers that send follow-up messages or store state.
+//! Their result is never refused because the *target*, the mailbox that it writes to, is full. Instead, the worker's
+//! own mailbox pauses its deliveries while the target holds more than twice its `max_messages` or `max_bytes`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The queues in which messages wait.
+//! Manages the queues in which messages wait.
 
 use std::sync::Arc;
 use std::time::Duration;

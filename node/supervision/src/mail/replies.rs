@@ -1,4 +1,4 @@
-//! The replies that a mailbox stores until the senders that asked have fetched them.
+//! Stores the replies that a mailbox stores until the senders that asked have fetched them.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Read-only reports about mailboxes, messages and dead letters.
+//! Provides read-only reports about mailboxes, messages and dead letters.
 
 mod errors;
 mod keys;

@@ -1,5 +1,6 @@
-//! Messages that are scheduled for later. Such a message gets its number and counts against the mailbox's capacity as
-//! soon as it is sent, but enters the queue only when it is due.
+//! Handles messages that are scheduled for later.
+//! Such a message gets its number and counts against the mailbox's capacity as soon as it is sent, but enters the queue
+//! only when it is due.
 
 use std::time::Duration;
 

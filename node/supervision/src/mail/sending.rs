@@ -1,5 +1,6 @@
-//! Accepts messages into a mailbox. The messages of one request are all accepted or all refused, for example if the
-//! mailbox is full. A message whose id is already known is not added again.
+//! Accepts messages into a mailbox.
+//! The messages of one request are all accepted or all refused, for example if the mailbox is full. A message whose id
+//! is already known is not added again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A worker is *sick* if it fails or crashes on one message after another. See `docs/failed-messages.md`.
+//! Detects *sick* workers, which fail or crash on one message after another. See `docs/failed-messages.md`.
 //!
 //! The messages of a sick worker are charged as usual. But the worker pauses between messages, so that it does not
 //! quickly use up the attempts of all of them. If a delayed retry can follow, a failure does a new message no harm. So

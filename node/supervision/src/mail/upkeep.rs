@@ -1,5 +1,5 @@
-//! The housekeeping of a mailbox. It runs at the end of each command that changed the mailbox, and when the mailbox's
-//! timer fires.
+//! Does the housekeeping of a mailbox.
+//! It runs at the end of each command that changed the mailbox, and when the mailbox's timer fires.
 
 use std::sync::Arc;
 use std::time::Duration;

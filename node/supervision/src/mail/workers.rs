@@ -1,5 +1,5 @@
-//! Tracks the workers of a mailbox as they become ready, stop and are removed, and limits how many messages each may
-//! hold.
+//! Tracks the workers of a mailbox as they become ready, stop and are removed.
+//! It limits how many messages each may hold.
 
 use std::sync::Arc;
 

@@ -1,5 +1,6 @@
-//! Handles runs with `on_disconnect = "continue"`. When the lease ends, such a run counts as lost, but its process
-//! keeps running on the node that is cut off. That process is called the *copy*.
+//! Handles runs with `on_disconnect = "continue"`.
+//! When the lease ends, such a run counts as lost, but its process keeps running on the node that is cut off. That
+//! process is called the *copy*.
 //!
 //! ```text
 //!   lost ──► the child waits for a node ───► a replacement starts ───────► the replacement is ready

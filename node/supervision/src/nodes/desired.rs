@@ -1,5 +1,5 @@
-//! Computes the desired state of a node, which lists the runs that it should have. Also computes the starts and stops
-//! with which the node reaches that state.
+//! Computes the desired state of a node, which lists the runs that it should have.
+//! Also computes the starts and stops with which the node reaches that state.
 //!
 //! The cluster never sends a one-time order such as "start this". Each node compares the desired state with its
 //! processes, so a new leader, a reconnection and a node restart need no special handling.

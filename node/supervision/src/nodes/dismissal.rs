@@ -1,5 +1,5 @@
-//! Removes all nodes from a copy of the state, to prepare a backup. This never runs while the log is applied, so it may
-//! do all its work at once.
+//! Removes all nodes from a copy of the state, to prepare a backup.
+//! This never runs while the log is applied, so it may do all its work at once.
 
 use crate::state::transition::Transition;
 

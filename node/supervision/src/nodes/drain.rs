@@ -1,4 +1,4 @@
-//! The commands `node drain`, `node undrain` and `node remove`. The children are moved in `moves.rs`.
+//! Implements the commands `node drain`, `node undrain` and `node remove`. The children are moved in `moves.rs`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The requests of operators and the reports of nodes about children that stay on a node.
+//! Handles the requests of operators and the reports of nodes about children with `place.stay`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Records the Raft leader and members in the state. Events report their changes, and `node remove --dead` recognizes
-//! the only voter by them.
+//! Records the Raft leader and members in the state.
+//! Events report their changes, and `node remove --dead` recognizes the only voter by them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

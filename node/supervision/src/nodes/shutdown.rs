@@ -1,4 +1,4 @@
-//! A node shuts down (SIGTERM): the runs of each tree stop there in reverse start order, and then start elsewhere.
+//! Stops the runs of each tree in reverse start order if their node shuts down, and starts them elsewhere.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};

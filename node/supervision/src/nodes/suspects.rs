@@ -1,4 +1,5 @@
-//! Finds children that take their nodes down. A *trial* is a run of a suspected child, apart from other suspects. See
+//! Finds children that take their nodes down.
+//! A *trial* is a run of a suspected child, apart from other suspects. See
 //! `docs/failover.md#children-that-take-nodes-down`.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! Restarts on a drained node: a child that cannot move yet must not stay down.
+//! Restarts a child on its drained node if it cannot move yet, so that it does not stay down.
 //!
 //! A child may have a reservation on a drained node, which it uses only if no other node has enough free slots. A new
 //! member of a group may start on that node too, because the group could not start without the new member.

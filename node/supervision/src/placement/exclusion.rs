@@ -1,4 +1,4 @@
-//! The nodes that a child must not use because of another child, whatever room they have.
+//! Finds the nodes that a child must not use because of another child, even if they have free slots.
 
 use pando_protocol::ids::{NodeName, Path};
 

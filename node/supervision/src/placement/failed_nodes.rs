@@ -1,4 +1,4 @@
-//! Lets the try of a worker, or the retry of a job, prefer another node than those on which it has failed.
+//! Makes a restarted worker or a retried job prefer a node on which it has not failed.
 //!
 //! The node that a failed child has left is often the emptiest one. If only that node cannot run the program, each try
 //! would return there.

@@ -1,4 +1,4 @@
-//! Whether one node can take a child, and how good a choice it is.
+//! Decides whether one node can take a child, and how good a choice it is.
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::ProcessSpec;

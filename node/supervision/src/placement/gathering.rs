@@ -1,5 +1,5 @@
-//! Finds one node for all children of a colocated supervisor, if they run on different nodes or one of them does not
-//! fit beside the others.
+//! Finds one node for all children of a colocated supervisor.
+//! That is needed if they run on different nodes, or if one of them does not fit beside the others.
 //!
 //! If one of the children is temporary and running, the move waits for it to end, because it would not start again
 //! after a stop. `nodes/moves.rs` carries out the move.

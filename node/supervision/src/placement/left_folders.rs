@@ -1,4 +1,4 @@
-//! A child with `place.stay` that returns to its path returns to its folder. See `docs/data.md`.
+//! Gives a child with `place.stay` its old folder back if a spec adds it again at the same path. See `docs/data.md`.
 //!
 //! The record of the folder belongs to the path, and lasts until a staying child has run there again. So a spec that
 //! lacks `place.stay` or could never start does not cost it.

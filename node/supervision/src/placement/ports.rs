@@ -1,4 +1,5 @@
-//! Keeps children with the same fixed port on different nodes. See `docs/addresses.md#children-with-the-same-fixed-port`.
+//! Keeps children with the same fixed port on different nodes.
+//! See `docs/addresses.md#children-with-the-same-fixed-port`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! How children and groups enter and leave the placement queue.
+//! Adds children and groups to the placement queue, and removes them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

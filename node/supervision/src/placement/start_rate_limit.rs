@@ -1,4 +1,4 @@
-//! The start rate limit, which keeps the children of a lost node from all starting at once on the remaining nodes.
+//! Limits the start rate, so that the children of a lost node do not all start at once on the remaining nodes.
 //!
 //! It applies at both ends. Each lost node releases its children at a limited rate, and each remaining node takes lost
 //! children at that rate. Before version 8 of the rules, all lost nodes share one rate, and the receivers have none.

@@ -1,4 +1,4 @@
-//! The nodes that placement avoids.
+//! Lists the nodes that placement avoids.
 
 use pando_protocol::view::AvoidedNode;
 

@@ -1,4 +1,4 @@
-//! Reports for deployment pipelines: which spec a tree runs, and whether its deployment has succeeded.
+//! Provides reports for deployment pipelines: which spec a tree runs, and whether its deployment has succeeded.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The text of `pando explain`: what a member does, what happens next, and when it gives up.
+//! Builds the text of `pando explain`: what a member does, what happens next, and when it gives up.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The sentences that describe runs which fail their liveness or readiness check.
+//! Builds the sentences that describe runs which fail their liveness or readiness check.
 
 use pando_protocol::ids::Path;
 

@@ -1,4 +1,4 @@
-//! Which children an operator's command would interrupt.
+//! Lists the children that an operator's command would interrupt.
 
 use std::collections::BTreeSet;
 

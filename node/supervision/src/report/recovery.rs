@@ -1,4 +1,4 @@
-//! The sentences about a member that recovers from a failure.
+//! Builds the sentences about a member that recovers from a failure.
 
 use pando_protocol::ids::Path;
 use pando_protocol::timestamp;

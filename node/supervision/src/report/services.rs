@@ -1,4 +1,4 @@
-//! Where the services and the other children with ports run.
+//! Reports where the services and the other children with ports run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

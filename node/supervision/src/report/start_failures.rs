@@ -1,4 +1,4 @@
-//! Which programs the nodes have recently failed to start.
+//! Lists the programs that the nodes have recently failed to start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

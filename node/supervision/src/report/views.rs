@@ -1,4 +1,5 @@
-//! The rows and verdicts that users see for members, nodes and events. `explain.rs` describes one member in detail.
+//! Builds the rows and verdicts that users see for members, nodes and events.
+//! `explain.rs` describes one member in detail.
 
 use std::time::Duration;
 

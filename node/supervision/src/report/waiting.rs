@@ -1,4 +1,4 @@
-//! Why a member waits to start, to stop or to move.
+//! Explains why a member waits to start, to stop or to move.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Whether a node can enforce a child's resource limits, run it as another user, and run its container image.
+//! Decides whether a node can enforce a child's resource limits, run it as another user, and run its container image.
 
 use pando_protocol::spec::NodeAbilities;
 

@@ -1,5 +1,5 @@
-//! The agenda lists the follow-up work of one command, such as placing children after slots were freed. The code that
-//! changes the state adds to this list, and `follow_ups.rs` does the work before the command ends.
+//! The agenda lists the follow-up work of one command, such as placing children after slots were freed.
+//! The code that changes the state adds to this list, and `follow_ups.rs` does the work before the command ends.
 //!
 //! A rule can change a member, a node, a tree or a mailbox only through an accessor of [`Transition`] or `Mail`. From
 //! rules version 8 on, these accessors add the work that can follow from such a change. So a new rule for a command or

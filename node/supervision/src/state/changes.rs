@@ -1,5 +1,5 @@
-//! The only ways in which the state machine can change members, nodes and trees. Each accessor also schedules the work
-//! that follows from the change, such as offering freed slots.
+//! Defines the only ways in which the state machine can change members, nodes and trees.
+//! Each accessor also schedules the work that follows from the change, such as offering freed slots.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The data types of the replicated state. The rules that change it are in the other modules.
+//! Defines the data types of the replicated state. The rules that change it are in the other modules.
 //!
 //! Every map is persistent and shares its values, so a clone costs a few pointers. Taking a copy for readers or for a
 //! snapshot therefore costs the same for a state of any size.

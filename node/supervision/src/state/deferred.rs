@@ -1,4 +1,4 @@
-//! Work that is too much for one entry of the Raft log, and that a later entry continues.
+//! Stores work that is too much for one entry of the Raft log, so that a later entry continues it.
 
 use std::time::Duration;
 

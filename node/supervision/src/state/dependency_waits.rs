@@ -1,4 +1,4 @@
-//! The runs that wait for a dependency. `tree/dependencies.rs` has the rules.
+//! Stores the runs that wait for a dependency. `tree/dependencies.rs` has the rules.
 
 use std::time::Duration;
 

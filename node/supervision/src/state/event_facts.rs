@@ -1,4 +1,4 @@
-//! The values that an event stores instead of a sentence. `report/events.rs` makes the sentences.
+//! Defines the values that an event stores instead of a sentence. `report/events.rs` makes the sentences.
 
 use std::time::Duration;
 

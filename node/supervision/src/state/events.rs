@@ -1,6 +1,7 @@
-//! The event log. It keeps the newest events, and also older ones about requests, nodes and failures. Nearly every
-//! command adds an event, while readers hold clones of the state that share the log. So events are stored in small
-//! blocks, and adding one copies little.
+//! Stores the event log.
+//! It keeps the newest events, and also older ones about requests, nodes and failures. Nearly every command adds an
+//! event, while readers hold clones of the state that share the log. So events are stored in small blocks, and adding
+//! one copies little.
 
 use std::collections::BTreeMap;
 use std::fmt;

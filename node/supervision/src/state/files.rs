@@ -1,4 +1,4 @@
-//! The files that a state refers to.
+//! Lists the files that a state refers to.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

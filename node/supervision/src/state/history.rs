@@ -1,4 +1,4 @@
-//! The history of a member: how its runs ended, which budget or message was charged, and what the rules did next.
+//! Stores the history of a member: how its runs ended, what was charged, and what the rules did next.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Indexes that keep the cost of an event independent of the number of members.
+//! Defines indexes that keep the cost of an event independent of the number of members.
 //!
 //! No snapshot stores the indexes. [`Transition::member`] notes each member that changes, and the index entries that
 //! depend on that member are computed again before their next use. The indexed queues depend only on the state. So a

@@ -1,4 +1,4 @@
-//! Restart budgets and backoff: how many crashes count, and how long a restart waits.
+//! Computes how many crashes count against a restart budget, and how long the backoff delays a restart.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The folders of children that are gone or have lost `place.stay`. `placement/left_folders.rs` has the rules.
+//! Stores the folders of children that are gone or have lost `place.stay`. `placement/left_folders.rs` has the rules.
 
 use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::{NodeName, Path};

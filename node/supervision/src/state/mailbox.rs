@@ -1,4 +1,4 @@
-//! What a mailbox stores: messages, attempts, workers and dead letters. The rules for them are in `mail/`.
+//! Defines what a mailbox stores: messages, attempts, workers and dead letters. The rules for them are in `mail/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

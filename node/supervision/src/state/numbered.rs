@@ -1,5 +1,5 @@
-//! A map and a set for consecutive numbers that are mostly removed in order, such as message numbers. They need little
-//! memory beyond their content. A clone is cheap, and shares all parts that neither copy changes.
+//! Implements a map and a set for consecutive numbers that are mostly removed in order, such as message numbers.
+//! They need little memory beyond their content. A clone is cheap, and shares all parts that neither copy changes.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! What the state keeps about spawned children and tasks. The rules are in `tree/spawning.rs` and `tree/tasks.rs`.
+//! Defines what the state keeps about spawned children and tasks.
+//! The rules are in `tree/spawning.rs` and `tree/tasks.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The state of placement: what waits for a node, and when it may try again. `placement` has the rules.
+//! Defines the state of placement: what waits for a node, and when it may try again. `placement` has the rules.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! An index of the ports that each tree uses: those of its services, and the fixed port numbers of its children. Every
-//! node listens on each service port, so no other service or child may use that port.
+//! Indexes the ports that each tree uses: those of its services, and the fixed ports of its children.
+//! Every node listens on each service port, so no other service or child may use that port.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -1,4 +1,4 @@
-//! Questions about one member or node that several parts of the state machine ask, such as whether a member will run.
+//! Answers common questions about one member or node, such as whether a member will run.
 
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::spec::Restart;

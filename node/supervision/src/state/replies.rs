@@ -1,5 +1,5 @@
-//! The replies to one client, by the sequence numbers of its requests. They are added nearly in order and dropped in
-//! order.
+//! Stores the replies to one client, by the sequence numbers of its requests.
+//! They are added nearly in order and dropped in order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

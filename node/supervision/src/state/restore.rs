@@ -1,4 +1,4 @@
-//! The state of a backup that is being restored. The rules for it are in `backup/restore.rs`.
+//! Stores the state of a backup that is being restored. The rules for it are in `backup/restore.rs`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The rolling updates that have not finished. `tree/rollouts.rs` has the rules.
+//! Stores the rolling updates that have not finished. `tree/rollouts.rs` has the rules.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! How a run came to its end.
+//! Describes how a run ended.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Scheduled messages and cron schedules. Their times are wall-clock milliseconds since the Unix epoch, not cluster time.
+//! Defines scheduled messages and cron schedules.
+//! Their times are wall-clock milliseconds since the Unix epoch, not cluster time.
 
 use std::sync::Arc;
 

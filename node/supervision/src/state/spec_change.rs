@@ -1,4 +1,4 @@
-//! What the rules remember while they apply one spec.
+//! Holds the temporary data that the rules need while they apply one spec.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The last specs of each tree.
+//! Stores the last specs of each tree.
 
 use std::sync::Arc;
 

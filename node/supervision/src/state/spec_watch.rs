@@ -1,4 +1,5 @@
-//! What the cluster remembers to tell whether a spec is good. `tree/good_specs.rs` has the rules.
+//! Stores the evidence of whether a spec has worked, so that a revert can return to it.
+//! `tree/good_specs.rs` has the rules.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Splits long work into *steps*. One command does a limited amount of work, and a timer continues the rest, so that
-//! other commands can be applied in between.
+//! Splits long work into *steps*.
+//! One command does a limited amount of work, and a timer continues the rest, so that other commands can be applied in
+//! between.
 //!
 //! Work is counted, not timed, so every voter stops at the same point. One unit is the work of moving one message.
 

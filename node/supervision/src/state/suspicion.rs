@@ -1,4 +1,5 @@
-//! The evidence that a child takes its nodes down. `nodes/suspects.rs` collects it. See `docs/failover.md#children-that-take-nodes-down`.
+//! Stores the evidence that a child takes its nodes down.
+//! `nodes/suspects.rs` collects it. See `docs/failover.md#children-that-take-nodes-down`.
 
 use std::collections::BTreeSet;
 use std::fmt;

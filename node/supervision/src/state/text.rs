@@ -1,5 +1,6 @@
-//! Formats lists, counts and durations for the texts in events and histories. These texts are replicated state, and all
-//! voters must produce the same ones. A change of wording therefore needs a new version of the state machine's rules.
+//! Formats lists, counts and durations for the texts in events and histories.
+//! These texts are replicated state, and all voters must produce the same ones. A change of wording therefore needs a
+//! new version of the state machine's rules.
 
 use std::time::Duration;
 

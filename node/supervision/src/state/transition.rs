@@ -1,4 +1,4 @@
-//! The application of one command: the state that it changes, its events and its follow-up work.
+//! Defines the application of one command: the state that it changes, its events and its follow-up work.
 
 use std::sync::Arc;
 use std::time::Duration;

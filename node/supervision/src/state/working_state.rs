@@ -1,5 +1,5 @@
-//! A view of the cluster state for the code that applies a command. Everything can be read through it, but members,
-//! nodes, trees and mailboxes cannot be changed directly.
+//! Defines a view of the cluster state for the code that applies a command.
+//! Everything can be read through it, but members, nodes, trees and mailboxes cannot be changed directly.
 //!
 //! A change to a member, node, tree or mailbox may need follow-up work, such as placing a child. Such changes therefore
 //! go through the methods in `changes.rs`, which also queue that work.

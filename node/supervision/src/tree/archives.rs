@@ -1,4 +1,4 @@
-//! Tells new archives and images from those that a tree had before rules version 8, which must run as they did then.
+//! Distinguishes new archives and images from those applied before rules version 8, which keep their behavior.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The times of cron jobs: which start a run, and which are skipped. See `docs/jobs.md`.
+//! Decides which scheduled times of a cron job start a run, and which are skipped. See `docs/jobs.md`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The children that a recovery leaves down. Any other start of a supervisor starts all its children, as in OTP.
+//! Decides which children stay down when their supervisor recovers.
+//! Any other start of a supervisor starts all its children, as in OTP.
 
 use pando_protocol::ids::Path;
 use pando_protocol::spec::Restart;

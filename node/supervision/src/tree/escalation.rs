@@ -1,5 +1,6 @@
-//! Restart budgets. A supervisor charges each crash to its budget. If the budget is spent, the supervisor escalates: it
-//! stops its children and fails, and its parent decides what follows.
+//! Enforces restart budgets.
+//! A supervisor charges each crash to its budget. If the budget is spent, the supervisor escalates: it stops its
+//! children and fails, and its parent decides what follows.
 
 use std::sync::Arc;
 use std::time::Duration;

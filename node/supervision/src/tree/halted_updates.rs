@@ -1,5 +1,5 @@
-//! Looks again at the new processes of a halted update, because an outage may have made them fail. See
-//! `docs/rolling-updates.md#if-the-new-version-fails`.
+//! Judges the new processes of a halted update again, because an outage may have made them fail.
+//! See `docs/rolling-updates.md#if-the-new-version-fails`.
 //!
 //! They get the update's whole test, but no deadline. Once the last of them passes, an update without old processes is
 //! finished. Any other goes on only with `update.resume`.

@@ -1,4 +1,5 @@
-//! `when_spent = "hold"`: a member that has spent its budget stays down alone. See `docs/supervision.md#isolate-failures`.
+//! Implements `when_spent = "hold"`, with which a member that has spent its budget stays down alone.
+//! See `docs/supervision.md#isolate-failures`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! How a rolling update judges a new worker by its messages. See `docs/rolling-updates.md#workers`.
+//! Judges a new worker during a rolling update by the results of its messages. See `docs/rolling-updates.md#workers`.
 
 use pando_protocol::ids::Path;
 

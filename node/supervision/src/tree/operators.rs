@@ -1,4 +1,4 @@
-//! The commands with which operators start, stop, quarantine and restart the members of a tree.
+//! Applies the commands with which operators start, stop, quarantine and restart the members of a tree.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The key `recover`: a failed tree or held child is started again. See `docs/supervision.md#recovery`.
+//! Implements the key `recover`, which starts a failed tree or held child again. See `docs/supervision.md#recovery`.
 //!
 //! ```text
 //!           it fails            the pause is over          the culprit stays healthy

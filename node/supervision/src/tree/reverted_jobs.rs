@@ -1,5 +1,6 @@
-//! A revert runs the old version of a job again. An old migration often fails on a newer database, and that must not
-//! block the way back. So a job is *excused* if it had succeeded for the restored spec.
+//! Handles the old version of a job, which a revert runs again.
+//! An old migration often fails on a newer database, and that must not block the way back. So a job is *excused* if it
+//! had succeeded for the restored spec.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! Plans the rolling updates for a new spec: which processes are replaced a few at a time, and what happens to the
-//! updates that are under way. The *scope* of an update is the member that has the key `update`.
+//! Plans the rolling updates for a new spec.
+//! It decides which processes are replaced a few at a time, and what happens to the updates that are under way. The
+//! *scope* of an update is the member that has the key `update`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Rolling updates: changed processes get their new spec a few at a time. See `docs/rolling-updates.md`.
+//! Carries out rolling updates, in which changed processes get their new spec a few at a time.
+//! See `docs/rolling-updates.md`.
 //!
 //! ```text
 //!              its turn             healthy for long enough

@@ -1,5 +1,5 @@
-//! The key `recover` restarts a worker that stays sick or keeps failing, for example because it keeps a broken
-//! connection. See `docs/failed-messages.md#sick-workers`.
+//! Restarts a worker with `recover` that stays sick or keeps failing, for example because of a broken connection.
+//! See `docs/failed-messages.md#sick-workers`.
 //!
 //! Only a further failure leads to a restart. So a worker without work is left alone, and no timer is needed.
 

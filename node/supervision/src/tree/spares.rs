@@ -1,4 +1,4 @@
-//! The key `update.extra`: a pool gets spare workers while its regular workers are updated, restarted or moved.
+//! Implements the key `update.extra`, which gives a pool spare workers during updates, restarts and moves.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Applies a new spec to processes that already run. It may change their node, their slots and the way they are
-//! stopped.
+//! Applies a new spec to processes that already run.
+//! It may change their node, their slots and the way they are stopped.
 
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Difference, DifferenceKind};

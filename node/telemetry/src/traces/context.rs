@@ -1,4 +1,4 @@
-//! The ids of traces and spans, and the header `traceparent` that carries them (W3C Trace Context, version 00).
+//! Defines the ids of traces and spans, and the header `traceparent` (W3C Trace Context, version 00).
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,4 +1,4 @@
-//! A sink that keeps its spans, for tests.
+//! Provides a sink that keeps its spans, for tests.
 
 use std::sync::{Arc, Mutex};
 

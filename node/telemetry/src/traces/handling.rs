@@ -1,4 +1,4 @@
-//! The spans of the messages that one worker handles. Each attempt has a span from its delivery to its result.
+//! Records the spans of the messages that one worker handles. Each attempt has a span from its delivery to its result.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;

@@ -1,4 +1,4 @@
-//! The span of a sent message, and the header that links all later spans to its trace.
+//! Records the span of a sent message, and the header that links all later spans to its trace.
 
 use std::time::SystemTime;
 

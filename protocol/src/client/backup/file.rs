@@ -1,4 +1,4 @@
-//! The file format of a backup.
+//! Defines the file format of a backup.
 //!
 //! ```text
 //!   "pando backup\n" | format (one byte) | one frame for each record | SHA-256 of everything before

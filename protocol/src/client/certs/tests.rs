@@ -11,7 +11,7 @@ fn n1() -> NodeName {
 }
 
 #[test]
-fn a_second_run_makes_nothing_new_and_keys_are_private() {
+fn issuing_a_certificate_again_changes_nothing_and_key_files_are_readable_only_by_their_owner() {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join("n1");
     let issue = || {
@@ -34,7 +34,7 @@ fn a_second_run_makes_nothing_new_and_keys_are_private() {
 }
 
 #[test]
-fn an_incomplete_identity_is_completed_by_a_loaded_ca() {
+fn a_missing_certificate_is_issued_again_by_a_ca_loaded_from_disk() {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join("n1");
     Authority::create_or_load(folder.path(), "grove")
@@ -48,7 +48,7 @@ fn an_incomplete_identity_is_completed_by_a_loaded_ca() {
 }
 
 #[test]
-fn a_damaged_ca_is_to_be_restored_and_never_to_be_made_again_by_itself() {
+fn a_damaged_ca_file_is_left_unchanged_and_the_error_advises_restoring_it() {
     for damaged in [CA_FILE, CA_KEY_FILE] {
         let folder = tempfile::tempdir().unwrap();
         Authority::create_or_load(folder.path(), "grove").unwrap();
@@ -129,7 +129,7 @@ fn an_expired_certificate_is_named_and_renewed() {
 }
 
 #[test]
-fn renewing_keeps_holder_role_and_permissions_and_changes_key_and_end() {
+fn renewal_keeps_holder_role_and_file_modes_and_changes_the_key_and_the_expiry() {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join("eve");
     let made = Authority::create_or_load(folder.path(), "grove").unwrap();
@@ -153,7 +153,7 @@ fn renewing_keeps_holder_role_and_permissions_and_changes_key_and_end() {
 }
 
 #[test]
-fn an_expired_certificate_and_one_cut_off_half_way_are_renewed() {
+fn renewal_works_for_an_expired_certificate_even_if_its_key_file_does_not_match() {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join("n1");
     let authority = Authority::create_or_load(folder.path(), "grove")
@@ -166,7 +166,7 @@ fn an_expired_certificate_and_one_cut_off_half_way_are_renewed() {
 }
 
 #[test]
-fn a_name_that_nobody_was_given_is_not_renewed() {
+fn a_certificate_from_another_ca_is_not_renewed() {
     let folder = tempfile::tempdir().unwrap();
     let elsewhere = tempfile::tempdir().unwrap();
     let own = folder.path().join("n1");
@@ -218,7 +218,7 @@ fn another_ca_another_holder_and_another_cluster_are_refused() {
 }
 
 #[test]
-fn half_an_authority_and_a_wrong_key_are_refused() {
+fn a_ca_with_a_missing_or_mismatched_key_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let other = tempfile::tempdir().unwrap();
     for folder in [&folder, &other] {

@@ -1,4 +1,4 @@
-//! Answers that may be larger than a frame.
+//! Sends and receives an answer in parts if it is larger than a frame.
 //!
 //! ```text
 //!   up to 4 MiB:  one ordinary frame

@@ -1,4 +1,4 @@
-//! Timeouts for transfers that stall. A transfer may take as long as it needs, but data must keep moving.
+//! Implements timeouts for transfers that stall. A transfer may take as long as it needs, but data must keep moving.
 
 use std::time::Duration;
 

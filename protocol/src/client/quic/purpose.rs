@@ -1,5 +1,5 @@
-//! The purpose of a connection, such as client requests or Raft heartbeats. The dialling side states it in its first
-//! packet.
+//! Defines the purpose of a connection, such as client requests or Raft heartbeats.
+//! The dialling side states it in its first packet.
 //!
 //! A node needs the purpose to choose the thread for a connection, before the handshake begins. At that point it can
 //! read only the connection id that the dialling side picked, so the first bytes of that id carry the purpose.
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_purpose_is_read_back_and_older_nodes_take_a_session_for_cluster_traffic() {
+    fn the_purpose_of_a_connection_round_trips_and_older_nodes_read_a_session_as_cluster_traffic() {
         for purpose in [
             Purpose::Requests,
             Purpose::Cluster,

@@ -1,5 +1,5 @@
-//! A congestion controller that keeps the packet queue of a slow link short, so that Raft heartbeats and lease renewals
-//! do not wait behind bulk data.
+//! Implements a congestion controller that keeps the packet queue of a slow link short.
+//! Raft heartbeats and lease renewals thus do not wait behind bulk data.
 //!
 //! The standard algorithm, Cubic, sends more until packets are lost, so it fills whatever queue the link has. This
 //! controller puts a cap on Cubic's congestion window. It lowers the cap if a round trip exceeds that of the idle path

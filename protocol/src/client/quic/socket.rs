@@ -1,4 +1,4 @@
-//! The UDP socket of an endpoint. It works like quinn's own, but avoids needless wakeups.
+//! Implements the UDP socket of an endpoint. It works like quinn's own, but avoids needless wakeups.
 //!
 //! If a socket is registered for writability, every sent packet wakes a thread. The send buffer is rarely full, so this
 //! socket registers for that only after a send would have blocked. It also saves a system call when it reads: a batch
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn after_the_kernel_had_no_room_a_sender_waits_for_it_and_then_never_asks_again() {
+    async fn a_sender_waits_on_a_full_udp_socket_and_stops_polling_once_it_is_writable() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();
         let state = UdpSocketState::new((&socket).into()).unwrap();

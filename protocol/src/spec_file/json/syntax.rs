@@ -1,4 +1,4 @@
-//! The messages for JSON syntax errors, which say what was expected and what was found.
+//! Builds the messages for JSON syntax errors, which say what was expected and what was found.
 
 use jsonc_parser::ParseStringErrorKind;
 use jsonc_parser::errors::{ParseError, ParseErrorKind};

@@ -1,4 +1,4 @@
-//! The messages for TOML syntax errors, which say what was expected and what was found.
+//! Builds the messages for TOML syntax errors, which say what was expected and what was found.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The values of resource limits, users and variables from files.
+//! Parses the spec keys for resource limits, users and variables from files.
 
 use std::mem::take;
 

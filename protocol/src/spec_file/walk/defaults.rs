@@ -1,4 +1,4 @@
-//! The keys that a supervisor passes on to the processes below it.
+//! Parses the spec keys that a supervisor passes on to the processes below it.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The value of `on_disconnect`.
+//! Parses the spec key `on_disconnect`, which says what a child does if its node is cut off.
 
 use super::super::document::{Element, ElementValue};
 use super::super::keys;

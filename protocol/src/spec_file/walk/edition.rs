@@ -1,4 +1,5 @@
-//! The key `edition`. It changes only the defaults of other keys, so the spec that results does not contain it.
+//! Parses the spec key `edition`.
+//! It changes only the defaults of other keys, so the spec that results does not contain it.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The defaults that edition 3 adds. They depend on a member's place in the tree, so they follow the reading of all keys.
+//! Applies the defaults that edition 3 adds.
+//! They depend on a member's place in the tree, so they follow the reading of all keys.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! The defaults that edition 4 adds to those of edition 3. With them, Pando looks again at a job, an update or a
-//! process that has failed, because the cause may have been an outage.
+//! Applies the defaults that edition 4 adds to those of edition 3.
+//! With them, Pando looks again at a job, an update or a process that has failed, because the cause may have been an
+//! outage.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The value of the key `files`.
+//! Parses the spec key `files`, which lists the files that Pando copies into the folder of a child.
 
 use std::path::{Path, PathBuf};
 

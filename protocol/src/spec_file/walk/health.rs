@@ -1,4 +1,4 @@
-//! The values of `ready` and `alive`.
+//! Parses the spec keys `ready` and `alive`, which define health checks.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The keys `image`, `mounts` and `args`.
+//! Parses the spec keys `image`, `mounts` and `args`, which describe a container.
 
 use super::super::document::{Element, ElementValue};
 use super::super::image_name::ImageName;

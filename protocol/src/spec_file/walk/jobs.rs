@@ -1,4 +1,4 @@
-//! The keys `job` and `cron`, and the keys that only jobs have.
+//! Parses the keys `job` and `cron`, and the keys that only jobs have.
 
 use super::super::document::{Element, ElementValue};
 use super::super::keys::MemberKeys;

@@ -1,4 +1,4 @@
-//! The values of the keys `update`, `after`, `when_spent` and `recover`.
+//! Parses the spec keys `update`, `after`, `when_spent` and `recover`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The values of `ports` and `service`.
+//! Parses the spec keys `ports` and `service`.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -1,4 +1,4 @@
-//! The values of the keys of a process.
+//! Parses the spec keys of a process.
 
 use std::collections::{BTreeMap, BTreeSet};
 

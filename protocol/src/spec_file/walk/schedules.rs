@@ -1,4 +1,4 @@
-//! The value of the key `mailbox.schedule`, and the `zone` that a supervisor gives to all schedules below it.
+//! Parses the spec key `mailbox.schedule`, and the time `zone` that a supervisor gives to the schedules below it.
 
 use super::super::document::{Element, ElementValue};
 use super::super::keys;

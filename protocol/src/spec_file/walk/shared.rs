@@ -1,5 +1,5 @@
-//! The keys `files`, `image` and `network` of a supervisor. They are read once, before its children, because the image
-//! decides which keys a child may have.
+//! Parses the keys `files`, `image` and `network` of a supervisor.
+//! They are read once, before its children, because the image decides which keys a child may have.
 
 use std::collections::BTreeSet;
 

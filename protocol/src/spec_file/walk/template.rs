@@ -1,4 +1,4 @@
-//! The keys `count`, `max_children` and `parameters`.
+//! Parses the spec keys `count`, `max_children` and `parameters`, which describe pools and templates.
 
 use super::super::document::{Element, ElementValue};
 use super::super::keys::MemberKeys;

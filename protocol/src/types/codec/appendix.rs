@@ -1,5 +1,6 @@
-//! The appendix, which follows an encoded value. It holds the fields that later releases added to a struct, if they
-//! differ from their default. A body with an appendix has the version byte 2.
+//! Defines the appendix, which follows an encoded value.
+//! It holds the fields that later releases added to a struct, if they differ from their default. A body with an
+//! appendix has the version byte 2.
 //!
 //! ```text
 //!   body    = 2 | value as in version 1 | column… | length of the columns (u32, little endian)

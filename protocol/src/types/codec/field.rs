@@ -1,5 +1,6 @@
-//! The serde support for fields that later releases added to a struct. The codec stores such a field in an appendix
-//! after the value, so that the encoding of the older fields stays the same.
+//! Provides the serde support for fields that later releases added to a struct.
+//! The codec stores such a field in an appendix after the value, so that the encoding of the older fields stays the
+//! same.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -1,5 +1,5 @@
-//! The table of the fields, spec keys and commands that later releases added. Each entry names the version of the
-//! rules, Pando's replicated state machine, that introduced it.
+//! Defines the table of the fields, spec keys and commands that later releases added.
+//! Each entry names the version of the rules, Pando's replicated state machine, that introduced it.
 //!
 //! To add a field to a struct that is sent or stored, give it a row here and name that row at the field:
 //!

@@ -1,5 +1,5 @@
-//! A second, independent decoder for the samples in golden files. It records which enum variants, options and
-//! containers the samples cover, so that a test can report missing samples.
+//! Implements a second, independent decoder for the samples in golden files.
+//! It records which enum variants, options and containers the samples cover, so that a test can report missing samples.
 //!
 //! This decoder follows only the description of the format (bincode 2, standard configuration). If it can read the
 //! golden bytes, that also proves that Pando's codec writes this format. It is only for tests, and trusts its input.

@@ -1,4 +1,4 @@
-//! The effects of a handler that succeeds: its reply, the new state of its key, and follow-up messages.
+//! Defines the effects of a handler that succeeds: its reply, the new state of its key, and follow-up messages.
 
 use std::time::Duration;
 

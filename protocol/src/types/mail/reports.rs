@@ -1,4 +1,4 @@
-//! The status of a message and the outcome of a cancel, as the HTTP API, the node socket and the command line give them.
+//! Defines how the HTTP API, the node socket and the command line report a message's status or a cancel.
 
 use serde::{Deserialize, Serialize};
 

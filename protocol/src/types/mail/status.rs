@@ -1,4 +1,4 @@
-//! What has become of one message, and how its sender cancels it.
+//! Defines the status of one message, and the types with which its sender cancels it.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What a node answers: replies, the results of queries, and the items of streams.
+//! Defines what a node answers: replies, the results of queries, and the items of streams.
 
 use std::time::Duration;
 

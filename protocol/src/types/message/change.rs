@@ -1,4 +1,4 @@
-//! Requests that change the state, and what they changed.
+//! Defines the requests that change the state, and their results.
 
 use std::sync::Arc;
 

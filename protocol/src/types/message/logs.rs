@@ -1,4 +1,4 @@
-//! The options and positions in requests for logs.
+//! Defines the options and positions in requests for logs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Questions about the state.
+//! Defines the queries with which clients read the state.
 
 use serde::{Deserialize, Serialize};
 

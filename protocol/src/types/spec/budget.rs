@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_run_makes_the_delays_short_again() {
+    fn the_budget_check_takes_into_account_that_a_healthy_run_resets_the_backoff() {
         // Without a reset of the backoff, three restarts take 25 + 250 + 2500 = 2775 ms. If a healthy run of 10 ms
         // resets it each time, they take 25 + (10 + 25) + (10 + 25) = 95 ms.
         let backoff = Backoff {
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn supervisors_and_own_budgets_count_like_any_child() {
+    fn child_supervisors_and_children_with_their_own_budgets_also_spend_the_budget_of_the_parent() {
         let window = millis(50);
         assert_eq!(most_crashes(1, window, &[supervisor(slow())]), Some(1));
         assert_eq!(most_crashes(1, window, &[supervisor(slow()), process(slow())]), None);
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_that_never_charges_its_supervisor_spends_nothing() {
+    fn a_child_with_an_unlimited_budget_does_not_spend_the_budget_of_its_supervisor() {
         let unlimited = changed(process(slow()), |spec| spec.intensity = Some(Intensity::Unlimited));
         assert_eq!(
             most_crashes(1, millis(50), &[unlimited.clone(), process(slow())]),
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn temporary_children_alone_are_no_mistake() {
+    fn the_budget_check_accepts_a_supervisor_whose_children_are_never_restarted() {
         let temporary = ChildSpec {
             restart: Restart::Temporary,
             ..process(slow())
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_nobody_checked_yet_cannot_overflow() {
+    fn the_budget_check_does_not_overflow_on_extreme_values() {
         let backoff = Backoff {
             base: Duration::MAX,
             cap: Duration::MAX,

@@ -1,4 +1,4 @@
-//! Which clients a service takes, and how its child learns who they are. See `docs/addresses.md`.
+//! Defines which clients a service accepts, and how its child learns their addresses. See `docs/addresses.md`.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -1,4 +1,5 @@
-//! The key `on_disconnect`. See `docs/failover.md#choose-what-an-outage-costs`.
+//! Defines the spec key `on_disconnect`, which says what a child does if its node is cut off.
+//! See `docs/failover.md#choose-what-an-outage-costs`.
 
 use std::fmt;
 use std::time::Duration;

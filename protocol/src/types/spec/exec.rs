@@ -1,4 +1,4 @@
-//! The task behind `pando exec`. See `docs/on-demand.md#run-a-command-like-a-child`.
+//! Builds the task behind `pando exec`. See `docs/on-demand.md#run-a-command-like-a-child`.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The key `expand_env`: references to environment variables in the words of a command.
+//! Defines the key `expand_env`: references to environment variables in the words of a command.
 
 /// Replaces `$NAME` and `${NAME}` with the value of that variable, and `$$` with `$`. Values are not searched again.
 /// The error contains no value.
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reference_is_replaced_once_and_any_other_sign_is_refused() {
+    fn variables_are_expanded_without_recursion_and_a_malformed_dollar_reference_is_refused() {
         let expand = |word| expand_variables(word, |name| (name == "A").then_some("$A b"));
         assert_eq!(expand("é$A:${A}x$$A$$$A").unwrap(), "é$A b:$A bx$A$$A b");
         assert!(expand("$Ax").unwrap_err().contains("$Ax, which is not set"));

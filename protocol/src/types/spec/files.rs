@@ -1,4 +1,4 @@
-//! The files of a spec: their type, their limits and their checks.
+//! Defines the files of a spec: their type, their limits and their checks.
 
 use std::collections::BTreeSet;
 

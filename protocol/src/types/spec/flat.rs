@@ -1,5 +1,5 @@
-//! The encoding of a tree as a flat list. Each member carries its depth as a number, so untrusted bytes cannot make the
-//! decoder recurse without limit.
+//! Defines the encoding of a tree as a flat list.
+//! Each member carries its depth as a number, so untrusted bytes cannot make the decoder recurse without limit.
 
 use std::sync::Arc;
 
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nested_tree_comes_back_equal() {
+    fn a_nested_tree_round_trips() {
         let inner = supervisor(vec![leaf("x"), leaf("y")]);
         let root = supervisor(vec![leaf("a"), child("b", Work::Supervisor(inner)), leaf("c")]);
         let tree = TreeSpec::new("t".parse().unwrap(), root);

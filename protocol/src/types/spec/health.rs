@@ -1,4 +1,4 @@
-//! Health checks. See `docs/health-checks.md`.
+//! Defines the spec keys for health checks. See `docs/health-checks.md`.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;

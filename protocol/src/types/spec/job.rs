@@ -1,4 +1,4 @@
-//! The keys that make a process a job. See `docs/jobs.md`.
+//! Defines the keys that make a process a job. See `docs/jobs.md`.
 
 use std::time::Duration;
 

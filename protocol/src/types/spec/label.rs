@@ -1,4 +1,4 @@
-//! Properties of nodes, by which children are placed.
+//! Defines labels, the properties of nodes by which children are placed.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! The key `mailbox`, which makes a child a worker. See `docs/design.md#mailboxes`.
+//! Defines the key `mailbox`, which makes a child a worker. See `docs/design.md#mailboxes`.
 
 use std::time::Duration;
 

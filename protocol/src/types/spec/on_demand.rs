@@ -1,5 +1,5 @@
-//! The spec keys of one-off tasks, and of the templates from which dynamic children are spawned. See
-//! `docs/on-demand.md`.
+//! Defines the spec keys of one-off tasks, and of the templates from which dynamic children are spawned.
+//! See `docs/on-demand.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The spec keys `update`, `after`, `when_spent` and `recover`. Each covers the member that has it and everything below
-//! that member.
+//! Defines the spec keys `update`, `after`, `when_spent` and `recover`.
+//! Each covers the member that has it and everything below that member.
 //!
 //! Only voters need these keys, so they are stored outside the process spec. An agent receives only process specs. So
 //! even an older agent that does not know these keys can run the children that use them.

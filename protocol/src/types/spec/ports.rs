@@ -1,4 +1,4 @@
-//! Named ports and service addresses. See `docs/addresses.md`.
+//! Defines named ports and service addresses. See `docs/addresses.md`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;

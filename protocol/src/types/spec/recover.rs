@@ -1,4 +1,4 @@
-//! The key `recover`. See `docs/supervision.md#recovery`.
+//! Defines the spec key `recover`, which starts a failed tree or held child again. See `docs/supervision.md#recovery`.
 
 use std::time::Duration;
 

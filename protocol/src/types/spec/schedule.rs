@@ -1,5 +1,5 @@
-//! The key `mailbox.schedule`, which sends messages on a cron schedule. Only voters need it, so it is stored in the
-//! tree's `policies` and not in the process spec.
+//! Defines the key `mailbox.schedule`, which sends messages on a cron schedule.
+//! Only voters need it, so it is stored in the tree's `policies` and not in the process spec.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Warnings about specs that are valid but probably do not do what their author expects.
+//! Builds warnings about specs that are valid but probably do not do what their author expects.
 
 pub(crate) mod daemons;
 

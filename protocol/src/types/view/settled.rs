@@ -1,4 +1,4 @@
-//! Whether a member has reached the state that its spec asks for.
+//! Describes whether a member has reached the state that its spec asks for.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The child's side of a connection to its node.
+//! Implements the child's side of a connection to its node.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

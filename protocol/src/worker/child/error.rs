@@ -1,4 +1,4 @@
-//! Why a child's request has failed.
+//! Defines the errors that explain why a child's request has failed.
 
 use serde::{Deserialize, Serialize};
 

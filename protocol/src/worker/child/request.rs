@@ -1,5 +1,5 @@
-//! The JSON requests that a child sends to its node. Unknown fields are refused, so that a misspelt `key` or `delay_ms`
-//! is not silently ignored.
+//! Defines the JSON requests that a child sends to its node.
+//! Unknown fields are refused, so that a misspelt `key` or `delay_ms` is not silently ignored.
 
 use std::time::Duration;
 

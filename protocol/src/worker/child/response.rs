@@ -1,4 +1,5 @@
-//! The JSON responses with which a node answers the requests of a child. A child ignores fields that it does not know.
+//! Defines the JSON responses with which a node answers the requests of a child.
+//! A child ignores fields that it does not know.
 
 use serde::{Deserialize, Serialize};
 

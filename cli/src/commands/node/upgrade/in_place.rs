@@ -1,4 +1,4 @@
-//! The upgrade of a node in place. The node takes all its steps, and the command follows them.
+//! Upgrades a node in place. The node takes all its steps, and the command follows them.
 
 use std::time::Duration;
 

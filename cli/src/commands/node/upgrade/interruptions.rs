@@ -1,4 +1,4 @@
-//! The jobs, tasks and connections that the upgrade of a node would break.
+//! Finds the jobs, tasks and connections that the upgrade of a node would break.
 //!
 //! A node does not know which process is behind a connection. So if it carries any, each job and task may be using one.
 

@@ -1,4 +1,4 @@
-//! The panes: a line with the name, the headings, and the rows around the chosen one.
+//! Draws each pane of `pando top`: its title, its headings, and the rows around the selected one.
 
 use pando_protocol::safe_text::one_line;
 use pando_protocol::session::NodeRole;

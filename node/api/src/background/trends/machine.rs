@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn caches_and_waits_for_disks_do_not_count_as_use() {
+    fn page_cache_does_not_count_as_used_memory_and_iowait_does_not_count_as_used_cpu() {
         assert_eq!(
             cpu_times("cpu  10 1 4 70 15 0 0 0 9 0\ncpu0 1 1 1 1 1"),
             Some((15, 100))

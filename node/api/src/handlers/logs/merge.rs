@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_quiet_node_does_not_hold_up_lines_that_are_followed() {
+    async fn a_node_without_output_does_not_delay_the_followed_log_lines_of_other_nodes() {
         let (_quiet, first) = mpsc::channel(1);
         let (writing, second) = mpsc::channel(1);
         let mut merge = merge_of(vec![first, second], Some(Instant::now()));

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn slow_clients_lose_their_permits_and_only_reads_that_have_not_begun_are_refused() {
+async fn slow_clients_lose_their_permits_for_large_answers_and_a_read_that_gets_no_permit_in_time_is_refused() {
     let reads = LongReads::default();
     let began = Instant::now();
     for _ in 0..TRANSFERS {
@@ -38,7 +38,7 @@ fn an_answer_is_sent_at_the_limit_and_refused_above_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_is_behind_waits_a_moment_and_one_that_is_far_behind_refuses_at_once() {
+async fn a_read_waits_briefly_on_a_lagging_voter_and_is_refused_at_once_if_the_voter_is_far_behind() {
     let state_at = |index| Published {
         cluster: Default::default(),
         applied: Some(LogId::new(LeaderId { term: 1, node_id: 1 }, index)),

@@ -1,5 +1,6 @@
-//! Decides the next step of an operator's change to the Raft membership, or of the replacement of a voter that lost its
-//! data. These functions are pure. [`super::MembershipTask`] contacts the nodes and writes the changes.
+//! Decides the next step of a change to the Raft membership.
+//! An operator requests the change, or it replaces a voter that lost its data. These functions are pure.
+//! [`super::MembershipTask`] contacts the nodes and writes the changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -438,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_lost_its_data_is_replaced_learner_first_once_its_session_is_over() {
+    fn a_voter_that_lost_its_data_rejoins_as_a_learner_after_its_session_ends_and_is_then_promoted() {
         let actual = |raft_id, initialised| Introduction {
             name: named("n3"),
             raft_id,
@@ -536,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_voter_is_not_replaced_where_the_new_ones_would_be_no_majority() {
+    fn a_voter_that_lost_its_data_is_not_replaced_if_no_majority_of_the_new_voters_answers() {
         let mut now = membership_view(three());
         now.members[1] = silent("n2", 2, MemberRole::Voter);
         now.members[2] = silent("n3", 3, MemberRole::Voter);

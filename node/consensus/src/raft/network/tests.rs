@@ -87,7 +87,7 @@ async fn an_append_stream_may_be_idle_but_times_out_on_a_missing_answer() {
 }
 
 #[tokio::test]
-async fn the_commit_index_goes_with_the_next_entries_or_soon_alone() {
+async fn an_empty_append_is_merged_into_the_next_append_or_else_sent_after_a_short_delay() {
     let cluster = Cluster::new("grove");
     let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
     let of = |entries: u64| {
@@ -115,7 +115,7 @@ async fn the_commit_index_goes_with_the_next_entries_or_soon_alone() {
 }
 
 #[tokio::test]
-async fn an_empty_append_is_held_if_heartbeats_carry_the_commit_index() {
+async fn an_empty_append_is_not_sent_if_heartbeats_carry_the_commit_index() {
     let cluster = Cluster::new("grove");
     let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Raft);
     link.deadlines.heartbeats_carry_commits = true;
@@ -152,7 +152,7 @@ async fn an_append_stream_sends_its_held_request_after_the_input_ends() {
 }
 
 #[tokio::test]
-async fn heartbeats_share_a_stream_until_one_is_given_up() {
+async fn heartbeats_reuse_one_stream_until_a_heartbeat_is_cancelled() {
     let cluster = Cluster::new("grove");
     let (_near, mut far, mut link) = link_to_silence(&cluster, Lane::Heartbeat);
     let mut send_heartbeat = async || {
@@ -271,7 +271,7 @@ async fn a_snapshot_ends_without_progress_and_when_it_is_cancelled() {
 }
 
 #[test]
-fn deadlines_follow_the_longest_election_and_frequent_heartbeats_carry_the_commit_index() {
+fn deadlines_derive_from_the_election_timeout_and_only_frequent_heartbeats_carry_the_commit_index() {
     let [lan, wan] = [(50, 300), (500, 3_000)]
         .map(|(heartbeat, election)| Deadlines::of(Duration::from_millis(heartbeat), Duration::from_millis(election)));
     assert_eq!((lan.open, lan.silence), (Duration::from_millis(400), SHORTEST_SILENCE));

@@ -81,7 +81,7 @@ fn ticked(seconds: impl IntoIterator<Item = u64>) -> Cluster {
 }
 
 #[test]
-fn a_panicking_command_leaves_the_state_and_the_others_as_if_it_had_not_been_there() {
+fn a_command_that_panics_changes_no_state_and_does_not_affect_the_other_commands_of_its_batch() {
     let mut with = ticked([1]);
     let commands = vec![Command::Tick, POISON, Command::Tick, POISON, POISON, Command::Tick];
     let result = apply_batch(PANICKING_RULES, &mut with, &batch(2, commands)).unwrap();
@@ -431,7 +431,7 @@ fn entry(index: u64, payload: EntryPayload<Sealed, Membership>) -> Entry {
 }
 
 #[test]
-fn cluster_time_goes_on_from_the_newest_stamp_whatever_is_applied_after_it() {
+fn cluster_time_never_goes_back_if_later_entries_or_snapshots_have_older_timestamps_or_none() {
     threads::on_paused_time(async {
         let second = Duration::from_secs(1);
         let folder = tempfile::tempdir().unwrap();

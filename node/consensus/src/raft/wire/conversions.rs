@@ -1,5 +1,5 @@
-//! Conversions to and from openraft's types. They destructure every struct, so a new field in openraft breaks the
-//! build.
+//! Defines the conversions between Raft's messages and openraft's types.
+//! They destructure every struct, so a new field in openraft breaks the build.
 
 use std::collections::BTreeMap;
 
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_with_every_kind_of_entry_comes_back_equal() {
+    fn an_append_request_with_every_kind_of_entry_round_trips() {
         let batch = Batch {
             stamp: Stamp {
                 at: Duration::from_secs(5),
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_header_comes_back_equal_with_and_without_a_membership() {
+    fn a_snapshot_header_round_trips_with_and_without_a_membership() {
         let vote = types::Vote {
             leader_id: types::LeaderId { term: 3, node_id: 9 },
             committed: true,
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_reuses_its_decoded_batch_once_and_the_leader_decodes_its_own_bytes() {
+    fn a_received_batch_caches_its_decoded_commands_for_one_use_and_a_locally_encoded_batch_does_not() {
         let batch = Batch {
             stamp: Stamp {
                 at: Duration::from_secs(5),
@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_come_back_equal() {
+    fn raft_responses_round_trip() {
         let vote = types::Vote {
             leader_id: types::LeaderId { term: 3, node_id: 9 },
             committed: false,

@@ -154,7 +154,7 @@ fn a_runner_gets_each_missing_delivery_once_and_waiting_ones_share_a_message() {
 }
 
 #[test]
-fn a_full_window_holds_messages_back_until_one_is_settled() {
+fn deliveries_pause_at_the_byte_limit_of_the_runner_until_one_is_settled() {
     simulated(async {
         let plane = FakeControlPlane::start();
         let session = with_worker(&plane).await;
@@ -210,7 +210,7 @@ fn a_full_window_holds_messages_back_until_one_is_settled() {
 }
 
 #[test]
-fn a_runner_that_knows_the_rules_gets_their_version_once_before_its_messages() {
+fn a_runner_that_supports_the_rules_version_is_told_that_version_once_before_its_deliveries() {
     simulated(async {
         let plane = FakeControlPlane::start();
         let session = with_worker(&plane).await;

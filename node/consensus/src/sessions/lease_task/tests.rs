@@ -28,7 +28,7 @@ async fn beat(plane: &FakeControlPlane, session: SessionId, time: Duration) -> V
 }
 
 #[test]
-fn a_session_that_beats_stands_and_one_that_is_silent_ends_after_lease_and_margin() {
+fn a_session_lasts_while_beats_arrive_and_ends_after_the_lease_plus_a_margin_without_beats() {
     simulated(async {
         let plane = FakeControlPlane::start();
         let session = plane.grant(1).await;
@@ -75,7 +75,7 @@ fn no_beat_is_answered_without_a_proof_of_leadership_and_only_large_clusters_sen
 }
 
 #[test]
-fn a_session_whose_grant_was_never_reported_ends_like_any_other() {
+fn a_silent_session_expires_even_if_the_lease_task_was_never_told_of_its_grant() {
     simulated(async {
         let plane = FakeControlPlane::start();
         tokio::time::sleep(BEAT).await;
@@ -119,7 +119,7 @@ fn the_age_of_a_lease_is_known_until_its_session_ends() {
 }
 
 #[test]
-fn a_session_whose_end_is_proposed_gets_no_answer_and_the_proposal_is_retried_at_a_limited_rate() {
+fn beats_get_no_answer_once_the_end_of_their_session_is_proposed_and_the_proposal_is_retried_at_a_limited_rate() {
     simulated(async {
         let plane = FakeControlPlane::start();
         let session = plane.grant(1).await;
@@ -149,7 +149,7 @@ fn a_new_leadership_gives_every_session_a_full_lease() {
 }
 
 #[test]
-fn a_leader_without_a_majority_ends_no_session_and_counts_afresh_when_it_is_back() {
+fn a_leader_without_a_majority_ends_no_session_and_restarts_all_leases_when_the_majority_returns() {
     simulated(async {
         let plane = FakeControlPlane::start();
         let session = plane.grant(1).await;
@@ -164,7 +164,7 @@ fn a_leader_without_a_majority_ends_no_session_and_counts_afresh_when_it_is_back
 }
 
 #[test]
-fn a_silent_session_with_a_stored_lease_is_late_outlasts_an_election_and_is_answered_again() {
+fn a_silent_node_with_a_long_stored_lease_is_marked_late_but_keeps_its_session_across_an_election() {
     simulated(async {
         let plane = FakeControlPlane::start();
         plane
@@ -202,7 +202,7 @@ fn a_silent_session_with_a_stored_lease_is_late_outlasts_an_election_and_is_answ
 }
 
 #[test]
-fn many_nodes_are_advised_a_longer_lease_and_those_that_keep_the_old_one_end_in_one_command() {
+fn a_cluster_of_201_nodes_doubles_its_lease_and_ends_all_expired_sessions_in_one_command() {
     simulated(async {
         let plane = FakeControlPlane::start();
         plane

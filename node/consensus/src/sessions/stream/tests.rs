@@ -179,7 +179,7 @@ fn an_observation_that_makes_the_rules_panic_does_not_block_later_ones() {
 }
 
 #[test]
-fn a_leader_without_a_majority_hoards_no_grants_and_grants_the_newest_request_when_it_has_one_again() {
+fn a_leader_without_a_majority_queues_no_session_grants_and_later_grants_only_the_newest_request() {
     simulated(async {
         let plane = FakeControlPlane::start();
         plane.proves.store(false, Ordering::Relaxed);
@@ -215,7 +215,7 @@ fn a_leader_without_a_majority_hoards_no_grants_and_grants_the_newest_request_wh
 }
 
 #[test]
-fn a_request_that_is_asked_in_one_leadership_is_not_granted_in_another() {
+fn a_session_request_received_in_one_leader_term_is_not_granted_in_a_later_term() {
     simulated(async {
         let plane = FakeControlPlane::start();
         let (to_leader, messages) = mpsc::channel(64);
@@ -389,7 +389,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
 }
 
 #[test]
-fn a_lease_that_a_stalled_leader_has_extended_is_not_taken_for_a_second_process() {
+fn a_restarted_node_is_not_refused_as_a_duplicate_because_a_stalled_leader_extended_its_old_lease() {
     simulated(async {
         let plane = FakeControlPlane::start();
         let _dead = Runner::start(&plane).await;

@@ -1,4 +1,4 @@
-//! Compares a log with the other files of its voter.
+//! Checks that the Raft log holds what the snapshot and the other files of its voter require.
 
 use super::next_index;
 use super::positions::LogPositions;

@@ -1,4 +1,4 @@
-//! Keeps each write until it is synced, so that it can be repeated after a full disk.
+//! Keeps each write to the Raft log until it is synced, so that it can be repeated after a full disk.
 //!
 //! If a write fails for lack of room, this module closes the log, cuts off all that was not acknowledged, and opens it
 //! again. It repeats the writes once it has released a piece of the reserve, or once there is room. Raft notices only

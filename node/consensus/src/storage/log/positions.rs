@@ -1,4 +1,4 @@
-//! The vote and the positions of a log, and how each record changes them.
+//! Tracks the vote and the positions of a log, and how each record changes them.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! One file of the log. All functions block.
+//! Manages one file of the log. All functions block.
 //!
 //! If a write makes a file grow, its sync also commits the journal of the file system, and the disk flushes twice. So
 //! small writes go into zeros that an earlier write has put there. Blocks that are only allocated would not do, because

@@ -1,4 +1,4 @@
-//! The newest entries of the log, in memory.
+//! Holds the newest entries of the log, in memory.
 
 use std::collections::VecDeque;
 

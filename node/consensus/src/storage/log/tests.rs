@@ -431,7 +431,7 @@ async fn a_log_whose_newest_entry_has_a_newer_format_is_refused_with_a_reason_an
 }
 
 #[tokio::test]
-async fn after_a_failed_write_the_log_takes_no_more_and_names_the_first_reason() {
+async fn after_a_failed_write_the_log_refuses_further_writes_with_the_original_error() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = long_log(&folder.path().join("log")).await;
     fs::rename(folder.path().join("log"), folder.path().join("moved")).unwrap();
@@ -518,7 +518,7 @@ async fn committed_entries_are_never_cut_and_the_refusal_says_that_the_cluster_h
 }
 
 #[tokio::test]
-async fn a_current_leader_with_another_entry_in_the_place_of_a_committed_one_is_refused() {
+async fn the_log_refuses_a_current_leader_whose_entry_conflicts_with_a_committed_entry() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = open(folder.path()).unwrap();
     let leader = |term| Vote {

@@ -1,4 +1,4 @@
-//! The thread `pando-storage`, which owns the files of the log and works through a queue.
+//! Runs the thread `pando-storage`, which owns the files of the log and works through a queue.
 
 use std::collections::VecDeque;
 use std::io;

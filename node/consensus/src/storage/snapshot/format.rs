@@ -1,4 +1,4 @@
-//! The file format of a snapshot.
+//! Defines the file format of a snapshot.
 //!
 //! ```text
 //!   snapshot = magic (8) | block header | block section … | block footer

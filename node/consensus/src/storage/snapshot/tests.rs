@@ -124,7 +124,7 @@ fn every_flipped_bit_cut_and_surplus_byte_is_refused_with_its_place() {
 }
 
 #[test]
-fn a_transfer_arrives_whole_or_is_refused_and_leaves_nothing() {
+fn a_received_snapshot_is_complete_or_else_refused_without_leaving_a_file() {
     let folder = tempfile::tempdir().unwrap();
     let sender = SnapshotStore::open(&folder.path().join("other")).unwrap();
     let receiver = SnapshotStore::open(folder.path()).unwrap();
@@ -238,7 +238,7 @@ fn a_snapshot_of_a_newer_format_is_refused_with_a_reason_and_its_folder_is_left_
 }
 
 #[test]
-fn a_patient_write_goes_on_when_the_disk_has_room_again() {
+fn a_snapshot_write_is_retried_on_a_full_disk_until_its_time_limit() {
     /// Takes one byte at a time, and is full once after the first one.
     #[derive(Default)]
     struct Disk {

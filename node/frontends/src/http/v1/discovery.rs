@@ -1,4 +1,4 @@
-//! HTTP service discovery for Prometheus. It works without a leader, because monitoring matters most then.
+//! Serves HTTP service discovery for Prometheus. It works without a leader, because monitoring matters most then.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;

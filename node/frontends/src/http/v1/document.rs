@@ -1,4 +1,4 @@
-//! The OpenAPI document. The handlers describe themselves, and this file adds what all of them share.
+//! Builds the OpenAPI document. The handlers describe themselves, and this file adds what all of them share.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::LazyLock;

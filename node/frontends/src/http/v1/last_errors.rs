@@ -1,4 +1,4 @@
-//! Says how many messages of each last error a purge takes.
+//! Reports how many messages a purge deletes, grouped by their last error.
 
 use pando_protocol::mail::Purgeable;
 use pando_protocol::message::{Found, Query};

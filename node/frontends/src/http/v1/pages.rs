@@ -1,4 +1,5 @@
-//! Lists in pages. A page is a plain array, as on the command line, and the header `Link` leads to the next one.
+//! Splits long lists into pages.
+//! A page is a plain array, as on the command line, and the header `Link` leads to the next one.
 
 use std::fmt::Display;
 

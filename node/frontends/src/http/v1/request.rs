@@ -1,4 +1,4 @@
-//! The authenticated request that every handler gets, with methods to read its path, parameters and body.
+//! Defines the authenticated request that every handler gets, with methods to read its path, parameters and body.
 
 use std::fmt::Display;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! The headers and keep-alive interval that let streamed answers pass through a proxy.
+//! Defines the headers and keep-alive interval that let streamed answers pass through a proxy.
 
 use std::time::Duration;
 

@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_query_that_cannot_be_answered_says_why_and_a_reply_gets_no_reply() {
+    fn a_malformed_dns_query_gets_an_error_code_and_a_dns_response_is_ignored() {
         let error = |bytes: &[u8]| DnsQuery::read(bytes).map(|query| query.error);
         let whole = query(&[(1_232, 0)]);
         assert_eq!(error(&whole), Some(None));

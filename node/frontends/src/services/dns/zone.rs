@@ -1,4 +1,4 @@
-//! The records of the zone `pando`. A name is a path read backwards: `/shop/web` is `web.shop.pando`.
+//! Defines the records of the zone `pando`. A name is a path read backwards: `/shop/web` is `web.shop.pando`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! Selects the dead letters that a page address names. The list and the actions share this code, so an action affects
-//! the letters that the list showed.
+//! Selects the dead letters that a page address names.
+//! The list and the actions share this code, so an action affects the letters that the list showed.
 
 use std::borrow::Cow;
 

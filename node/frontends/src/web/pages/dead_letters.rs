@@ -1,4 +1,4 @@
-//! The dead letters of a mailbox: their errors in groups, and the list from which the user selects some.
+//! Renders the dead letters of a mailbox: their errors in groups, and the list from which the user selects some.
 
 use std::collections::BTreeMap;
 

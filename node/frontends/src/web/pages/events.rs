@@ -1,4 +1,4 @@
-//! The list of events, the newest first.
+//! Renders the list of events, the newest first.
 
 use maud::{Markup, html};
 use pando_protocol::ids::{NodeName, Path};

@@ -1,4 +1,4 @@
-//! The part of a child's page that only jobs have.
+//! Renders the part of a child's page that only jobs have.
 
 use maud::{Markup, html};
 use pando_protocol::ids::Path;

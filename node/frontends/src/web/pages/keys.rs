@@ -1,4 +1,4 @@
-//! The keys of a mailbox, and the page of one key with its state.
+//! Renders the keys of a mailbox, and the page of one key with its state.
 
 use maud::{Markup, html};
 use pando_protocol::ids::Path;

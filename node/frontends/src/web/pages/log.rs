@@ -1,4 +1,4 @@
-//! The lines that children wrote: the newest ones live, and the stored ones by a search.
+//! Renders the lines that children wrote: the newest ones live, and the stored ones by a search.
 
 use maud::{Markup, html};
 use pando_protocol::logs::CONTINUES_MARK;

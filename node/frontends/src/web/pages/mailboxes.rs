@@ -1,4 +1,4 @@
-//! The list of mailboxes, and the page of one.
+//! Renders the list of mailboxes, and the page of one.
 
 use maud::{Markup, html};
 use pando_node_api::problems::blockage;

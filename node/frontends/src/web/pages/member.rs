@@ -1,4 +1,4 @@
-//! The page of one tree, supervisor or child.
+//! Renders the page of one tree, supervisor or child.
 
 use maud::{Markup, html};
 use pando_protocol::ids::Path;

@@ -1,4 +1,4 @@
-//! The page of one message or dead letter, with its attempts.
+//! Renders the page of one message or dead letter, with its attempts.
 
 use maud::{Markup, html};
 use pando_protocol::ids::Path;

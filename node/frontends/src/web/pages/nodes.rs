@@ -1,4 +1,4 @@
-//! The list of nodes, and the page of one.
+//! Renders the list of nodes, and the page of one.
 
 use maud::{Markup, html};
 use pando_protocol::message::Found;

@@ -1,4 +1,4 @@
-//! The first page. It lists the problems of the cluster with their causes and remedies.
+//! Renders the first page of the dashboard. It lists the problems of the cluster with their causes and remedies.
 
 use maud::{Markup, html};
 use pando_protocol::view::{NodeState, TreeRow};

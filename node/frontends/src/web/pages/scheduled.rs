@@ -1,4 +1,4 @@
-//! The cron schedules and the scheduled messages on the page of a mailbox.
+//! Renders the cron schedules and the scheduled messages on the page of a mailbox.
 
 use maud::{Markup, html};
 use pando_protocol::mail::MailboxRow;

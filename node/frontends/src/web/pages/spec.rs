@@ -1,4 +1,4 @@
-//! The spec of a tree, its earlier specs, and what a revert would change.
+//! Renders the spec of a tree, its earlier specs, and what a revert would change.
 
 use maud::{Markup, html};
 use pando_protocol::ids::Path;

@@ -1,4 +1,4 @@
-//! The timeline of a tree: one lane for each node, and a bar for each run with the way it ended.
+//! Renders the timeline of a tree: one lane for each node, and a bar for each run with the way it ended.
 
 mod runs;
 

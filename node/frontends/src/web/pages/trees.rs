@@ -1,4 +1,4 @@
-//! Tables of members. The server filters and folds all rows, and only then cuts out a page.
+//! Renders tables of members. The server filters and folds all rows, and only then cuts out a page.
 
 use maud::{Markup, html};
 use pando_protocol::ids::Path;

@@ -1,4 +1,4 @@
-//! The card with the plots of a mailbox, a member or a node.
+//! Renders the card with the plots of a mailbox, a member or a node.
 
 use maud::{Markup, html};
 use pando_node_telemetry::trends::{MOST_SERIES, Mark, Metric, SLOT_MS};

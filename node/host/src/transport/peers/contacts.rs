@@ -66,7 +66,7 @@ mod tests {
     use crate::transport::fixture::{Cluster, LIMIT};
 
     #[tokio::test]
-    async fn a_contact_ends_the_pause_of_that_node_only() {
+    async fn contact_from_a_node_ends_the_reconnect_backoff_for_that_node_only() {
         let cluster = Cluster::new("grove");
         let near = cluster.node("n1").peers;
         let far = cluster.node("n2");

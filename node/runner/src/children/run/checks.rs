@@ -1,4 +1,4 @@
-//! The task and the probes that check the health of one run.
+//! Runs the task and the probes that check the health of one run.
 
 use std::io;
 

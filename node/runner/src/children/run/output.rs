@@ -1,4 +1,4 @@
-//! The task that copies the output of one run into its log.
+//! Runs the task that copies the output of one run into its log.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The decisions about one run, as a state machine without I/O. `step(now, input)` returns the actions for the caller.
+//! Implements the decisions about one run, as a state machine without I/O.
+//! `step(now, input)` returns the actions for the caller.
 //!
 //! ```text
 //!   Starting ──► Running ──► Draining ──► Stopping ──► Ended

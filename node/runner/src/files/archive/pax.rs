@@ -1,4 +1,4 @@
-//! Reads what the tar library leaves out of an entry's pax records: the three ways in which they describe a sparse file.
+//! Reads the three pax formats for sparse files, which the tar library does not handle.
 
 use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader, Read};

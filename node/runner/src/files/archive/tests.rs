@@ -176,7 +176,7 @@ fn all_frames_of_zstd_are_read_and_checked() {
 }
 
 #[test]
-fn an_archive_is_refused_if_entries_would_be_lost() {
+fn an_archive_is_refused_if_it_is_truncated_has_trailing_data_or_puts_a_file_over_a_folder() {
     let one = tar(&[("a", EntryType::Regular, "1")]);
     let covered = tar(&[("a/b", EntryType::Regular, ""), ("a", EntryType::Regular, "")]);
     for (archive, why) in [

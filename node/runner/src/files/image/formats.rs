@@ -1,4 +1,4 @@
-//! The JSON files of an OCI image, with only the fields that Pando reads.
+//! Defines the JSON files of an OCI image, with only the fields that Pando reads.
 
 use std::path::{Path, PathBuf};
 

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_settings_are_missing_ones_and_an_unknown_signal_is_refused() {
+    fn empty_image_settings_count_as_unset_and_an_unknown_stop_signal_is_refused() {
         let read = |json| {
             let mut findings = Findings::default();
             let settings = serde_json::from_str::<ProcessSettings>(json)

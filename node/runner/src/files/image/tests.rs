@@ -131,7 +131,7 @@ fn the_layers_must_be_those_that_the_configuration_names() {
 }
 
 #[test]
-fn the_index_counts_if_the_manifest_is_for_another_machine() {
+fn index_json_is_used_if_manifest_json_describes_another_architecture() {
     let platform = |architecture: &str| json!({ "os": "linux", "architecture": architecture });
     let mut absent = descriptor(MANIFEST, "absent");
     absent["platform"] = platform(own_architecture());

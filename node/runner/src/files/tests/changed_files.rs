@@ -86,7 +86,7 @@ impl Case {
 }
 
 #[tokio::test]
-async fn a_staying_child_keeps_its_change_through_restarts_updates_reverts_and_a_delete() {
+async fn a_child_with_place_stay_keeps_a_file_that_it_changed_through_restarts_updates_reverts_and_a_delete() {
     for case in staying() {
         case.begin("a=1 db=1", &["db"]).await;
         let inode = case.child.path("db").metadata().unwrap().ino();
@@ -103,7 +103,7 @@ async fn a_staying_child_keeps_its_change_through_restarts_updates_reverts_and_a
 }
 
 #[tokio::test]
-async fn each_conflict_keeps_a_version_which_is_reported_until_it_is_moved() {
+async fn if_both_child_and_spec_change_a_file_the_copy_of_the_child_is_kept_and_reported_until_it_is_moved() {
     for case in staying() {
         case.begin("db=1", &["db"]).await;
         case.start("db=2", "db=2 db.kept-1=own").await;
@@ -120,7 +120,7 @@ async fn each_conflict_keeps_a_version_which_is_reported_until_it_is_moved() {
 }
 
 #[tokio::test]
-async fn another_child_gets_fresh_copies_but_keeps_what_leaves() {
+async fn a_child_without_place_stay_gets_its_changed_files_overwritten_but_keeps_those_that_the_spec_drops() {
     for case in cases(None) {
         case.begin("a.db=1 b=1 c=1", &["a.db", "a.db-wal", "b"]).await;
         case.start("a.db=1", "a.db=1 b=own").await;
@@ -193,7 +193,7 @@ async fn a_sent_journal_never_joins_the_database_of_the_child() {
 }
 
 #[tokio::test]
-async fn a_torn_copy_is_repaired_but_a_file_that_the_child_has_emptied_is_not() {
+async fn a_file_from_an_interrupted_copy_is_repaired_but_a_file_that_the_child_emptied_is_kept() {
     for case in staying() {
         case.begin("a=123 b=123 c=1", &[]).await;
         for (name, text) in [("a", "1\0"), ("b", ""), ("c", "2")] {
@@ -206,7 +206,7 @@ async fn a_torn_copy_is_repaired_but_a_file_that_the_child_has_emptied_is_not() 
 }
 
 #[tokio::test]
-async fn a_folder_takes_its_records_to_another_node() {
+async fn a_child_folder_copied_to_another_node_still_knows_which_files_the_child_changed() {
     for (old, new) in staying().into_iter().zip(staying()) {
         old.begin("a=1 b=1 db=1", &["b", "db"]).await;
         old.start("a=1 b=2 db=1", "a=1 b=2 b.kept-1=own db=own").await;
@@ -220,7 +220,7 @@ async fn a_folder_takes_its_records_to_another_node() {
 }
 
 #[tokio::test]
-async fn data_that_was_put_into_a_new_home_stays_in_use() {
+async fn existing_data_in_the_new_folder_of_a_child_with_place_stay_is_not_overwritten_by_sent_files() {
     for case in cases(Some(FolderMarker::Write(1))) {
         case.child.write("db");
         case.start("a=1 db=1", "a=1 db=own db.sent-1=1").await;
@@ -230,7 +230,7 @@ async fn data_that_was_put_into_a_new_home_stays_in_use() {
 }
 
 #[tokio::test]
-async fn a_folder_of_a_build_without_a_ledger_is_adopted() {
+async fn files_that_the_child_changed_survive_an_update_even_if_the_folder_has_no_record_of_sent_files() {
     for case in staying() {
         case.begin("a=1 b=1 db=1", &["db"]).await;
         case.remove(LEDGER);

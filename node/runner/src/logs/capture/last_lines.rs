@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ending_keeps_the_newest_lines_within_the_bound() {
+    fn an_exit_report_keeps_the_last_lines_of_standard_error_up_to_a_size_limit() {
         let mut last = LastLines::default();
         for number in 0..30 {
             last.push(format!("line {number}\n").as_bytes());

@@ -1,5 +1,5 @@
-//! Splits a child's output into lines. A line that is too long, or whose end takes too long to arrive, is split
-//! further.
+//! Splits a child's output into lines.
+//! A line that is too long, or whose end takes too long to arrive, is split further.
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;

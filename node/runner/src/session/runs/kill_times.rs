@@ -1,5 +1,4 @@
-//! Follows the times at which the guard must kill the runs with `stop_after`, so that the node can kill them if the
-//! guard is late.
+//! Tracks when the guard must kill the runs with `stop_after`, so that the node can do it if the guard is late.
 
 use std::collections::BTreeSet;
 

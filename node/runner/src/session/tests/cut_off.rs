@@ -169,7 +169,7 @@ fn a_replaced_copy_blocks_its_path_ports_and_slots_until_it_has_ended() {
 }
 
 #[test]
-fn the_guard_counts_a_limit_from_a_new_session_only_once_the_log_names_the_run_under_it() {
+fn stop_after_moves_to_a_new_session_only_once_the_leader_lists_the_run_under_that_session() {
     simulate(Guard::Works, async |world| {
         world.start_all(&[patient(BEAT)]).await;
         world.lose_lease().await;

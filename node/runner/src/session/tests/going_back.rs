@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_node_ends_if_the_cluster_lacks_a_report_that_it_had_confirmed() {
+fn a_node_exits_if_the_leader_has_lost_an_observation_that_was_confirmed_earlier() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1, 2]).await;
         for number in [1, 2] {
@@ -52,7 +52,7 @@ fn a_node_ends_if_a_leader_with_an_older_log_keeps_renewing_its_lease() {
 }
 
 #[test]
-fn a_node_ends_if_it_gets_a_session_number_again() {
+fn a_node_exits_if_it_is_granted_a_session_number_lower_than_an_earlier_one() {
     simulate(Guard::Works, async |world| {
         world.grant(SECOND).await;
         world.over(SECOND).await;
@@ -64,7 +64,7 @@ fn a_node_ends_if_it_gets_a_session_number_again() {
 }
 
 #[test]
-fn a_former_leader_that_has_sent_an_old_list_may_lead_again_later() {
+fn an_outdated_desired_state_from_a_former_leader_does_not_stop_the_node_if_that_voter_leads_again() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         let former: NodeName = "n8".parse().unwrap();

@@ -19,7 +19,7 @@ fn a_guard_that_is_late_for_less_than_the_lease_ends_no_child() {
 }
 
 #[test]
-fn a_node_with_a_hung_guard_fences_at_the_confirmed_kill_time_and_again_at_the_last_one_sent() {
+fn if_its_guard_hangs_a_node_fences_at_the_last_confirmed_kill_time_and_again_at_the_last_requested_one() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         world.guard_does(Guard::Hangs);
@@ -34,7 +34,7 @@ fn a_node_with_a_hung_guard_fences_at_the_confirmed_kill_time_and_again_at_the_l
 }
 
 #[test]
-fn a_node_that_is_cut_off_fences_for_a_hung_guard_before_its_lease_ends_with_every_allowed_beat() {
+fn a_disconnected_node_with_a_hung_guard_fences_before_its_lease_ends_at_every_allowed_beat_interval() {
     for beat in [BEAT, LEASE / 8, LEASE / 5, LEASE / 4] {
         simulate_with_beat(beat, Guard::Works, async |world| {
             world.grant(FIRST).await;
@@ -74,7 +74,7 @@ fn a_guard_that_hangs_for_good_is_killed_and_the_node_ends_once_all_is_gone() {
 }
 
 #[test]
-fn a_run_that_waits_for_a_late_guard_is_given_back_only_under_rules_that_know_this() {
+fn from_rules_version_8_a_start_that_waits_for_a_late_guard_is_returned_to_the_leader() {
     for (rules, is_given_back) in [(7, false), (8, true)] {
         simulate(Guard::Works, async |world| {
             world.leader_sends(LeaderWord::Rules(rules)).await;
@@ -102,7 +102,7 @@ fn a_run_that_waits_for_a_late_guard_is_given_back_only_under_rules_that_know_th
 }
 
 #[test]
-fn a_run_whose_reaper_comes_too_late_is_given_back_only_under_rules_that_know_this() {
+fn from_rules_version_8_a_start_whose_reaper_is_too_late_is_returned_to_the_leader() {
     for (rules, is_given_back) in [(7, false), (8, true)] {
         simulate(Guard::Works, async |world| {
             world.leader_sends(LeaderWord::Rules(rules)).await;
@@ -159,7 +159,7 @@ fn no_session_is_asked_for_while_the_guard_may_not_have_ended_the_last_one() {
 }
 
 #[test]
-fn a_node_whose_silent_guard_cannot_be_cleaned_up_says_so() {
+fn the_runner_ends_with_an_error_if_the_cleanup_after_a_hung_guard_fails() {
     simulate(Guard::Hangs, async |world| {
         world.grant(FIRST).await;
         assert!(matches!(world.ended().await, Err(RunnerError::NotCleanedUp(_))));

@@ -10,7 +10,7 @@ async fn advise(world: &World, index: u64, lease: Duration) {
 }
 
 #[test]
-fn an_advised_lease_holds_only_once_the_log_has_it() {
+fn a_longer_lease_that_the_leader_advises_applies_only_once_it_is_in_the_raft_log() {
     for (is_applied, lease) in [(false, LEASE), (true, GROWN)] {
         simulate(Guard::Works, async |world| {
             world.runs(&[1]).await;
@@ -28,7 +28,7 @@ fn an_advised_lease_holds_only_once_the_log_has_it() {
 }
 
 #[test]
-fn a_grown_lease_has_rare_beats_and_is_given_up_only_after_it_has_run_out() {
+fn a_lengthened_lease_has_fewer_beats_and_is_reported_as_shortened_only_once_it_has_nearly_expired() {
     simulate(Guard::Works, async |world| {
         advise(world, 7, GROWN).await;
         let nonce = world.asked().await.nonce;

@@ -153,7 +153,7 @@ fn settlements_are_batched_while_an_earlier_batch_is_unconfirmed() {
 }
 
 #[test]
-fn effects_become_a_failure_until_the_leader_has_named_rules_that_know_them() {
+fn a_result_with_effects_becomes_a_failure_until_the_leader_announces_rules_version_7() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         let with_effects = |hand| {
@@ -241,7 +241,7 @@ fn all_settlements_of_a_run_are_reported_before_its_exit() {
 }
 
 #[test]
-fn a_batch_has_its_bounds_and_a_full_one_does_not_wait() {
+fn a_batch_of_settlements_is_limited_in_count_and_bytes_and_a_full_one_is_sent_at_once() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         let many: Vec<u64> = (1..=2_500).collect();
@@ -318,7 +318,7 @@ fn workers_are_paused_while_too_many_of_their_results_are_unconfirmed() {
 }
 
 #[test]
-fn workers_are_read_again_when_the_session_with_unconfirmed_results_ends() {
+fn workers_paused_for_unconfirmed_results_resume_when_the_session_ends() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         for hand in 1..=5 {

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_fenced_session_is_over_at_once_and_the_next_request_proves_it() {
+fn a_fenced_session_ends_at_once_and_the_next_session_request_reports_its_processes_as_gone() {
     simulate(Guard::Works, async |world| {
         world.grant(FIRST).await;
         world.pass(BEAT * 3).await;
@@ -40,7 +40,7 @@ fn no_run_is_started_or_reported_under_an_expired_session() {
 }
 
 #[test]
-fn a_node_asks_for_a_new_session_without_a_proof_if_old_processes_linger() {
+fn if_old_processes_linger_a_node_requests_a_new_session_without_reporting_them_as_gone() {
     simulate(Guard::Works, async |world| {
         world.grant(FIRST).await;
         world.over(FIRST).await;
@@ -50,7 +50,7 @@ fn a_node_asks_for_a_new_session_without_a_proof_if_old_processes_linger() {
 }
 
 #[test]
-fn a_session_that_is_granted_late_begins_with_its_first_answered_beat() {
+fn a_session_granted_after_a_long_wait_starts_no_run_until_a_beat_is_answered() {
     simulate(Guard::Works, async |world| {
         let request = world.asked().await;
         world.pass(LEASE * 3).await;
@@ -66,7 +66,7 @@ fn a_session_that_is_granted_late_begins_with_its_first_answered_beat() {
 }
 
 #[test]
-fn a_late_session_without_answers_is_abandoned_unless_it_has_begun() {
+fn a_session_granted_after_a_long_wait_is_declined_if_no_beat_is_answered_and_it_has_not_begun() {
     simulate(Guard::Works, async |world| {
         let first = world.asked().await;
         let asked = world.pass(LEASE * 3).await;

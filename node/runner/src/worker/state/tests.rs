@@ -118,7 +118,7 @@ impl Scene {
 }
 
 #[test]
-fn a_worker_that_reports_its_starts_gets_all_messages_and_only_started_ones_are_suspected() {
+fn a_worker_that_sends_started_lines_gets_all_messages_and_only_started_ones_are_crash_suspects() {
     let mut scene = starting(&[1, 2, 3, 4]);
     assert_eq!(scene.lines(), ["m1", "m2", "m3", "m4"]);
     scene.of("started", 2);
@@ -268,7 +268,7 @@ fn settlements_come_out_in_order_with_their_outcomes() {
 }
 
 #[test]
-fn a_reply_that_nobody_waits_for_goes_no_further() {
+fn the_reply_of_a_worker_is_dropped_if_the_sender_did_not_ask_for_one() {
     let mut scene = starting(&[1]);
     let unasked = [2, 3]
         .map(|number| Hand {
@@ -291,7 +291,7 @@ fn a_reply_that_nobody_waits_for_goes_no_further() {
 }
 
 #[test]
-fn key_and_state_are_fields_of_the_line_and_no_headers() {
+fn the_json_line_for_a_worker_has_key_and_state_as_top_level_fields_and_not_as_headers() {
     let mut scene = starting(&[]);
     let mut keyed = Hand { asks: false, ..hand(1) };
     let mut marks = Marks::default();
@@ -309,7 +309,7 @@ fn key_and_state_are_fields_of_the_line_and_no_headers() {
 }
 
 #[test]
-fn effects_lose_a_reply_that_nobody_waits_for_and_reject_their_message_if_they_are_too_large() {
+fn a_result_drops_its_reply_if_nobody_asked_and_rejects_its_message_if_the_new_state_is_too_large() {
     let mut scene = starting(&[]);
     let keyed = |number| {
         let mut hand = Hand {
@@ -349,7 +349,7 @@ fn effects_lose_a_reply_that_nobody_waits_for_and_reject_their_message_if_they_a
 }
 
 #[test]
-fn a_worker_may_have_own_fields_with_the_names_of_effects_if_its_message_has_no_key() {
+fn unrelated_fields_named_state_or_send_in_a_done_line_are_ignored_if_the_message_has_no_key() {
     let mut scene = starting(&[1, 2, 3, 4, 5, 6]);
     scene.lines();
     let mut outcome = |number: u64, fields: &str| {
@@ -446,7 +446,7 @@ fn a_changed_handling_timeout_applies_to_running_messages() {
 }
 
 #[test]
-fn another_prefetch_counts_from_the_next_message_on() {
+fn a_changed_prefetch_applies_to_later_deliveries_and_takes_no_message_back() {
     let mut scene = starting(&(1..=40).collect::<Vec<_>>());
     assert_eq!(scene.lines().len(), 16, "as many as the mailbox allows");
     scene.state.change(WorkerLimits { prefetch: 2, ..LIMITS });
@@ -468,7 +468,7 @@ fn without_start_reports_the_handling_timeout_counts_from_the_delivery() {
 }
 
 #[test]
-fn a_worker_that_starts_none_of_its_messages_is_killed_as_idle_and_those_are_reported() {
+fn a_worker_that_starts_none_of_its_messages_is_killed_as_idle_and_they_are_reported_as_unstarted() {
     for reads in [true, false] {
         let mut scene = starting(&[1, 2]);
         if reads {
@@ -565,7 +565,7 @@ fn an_invalid_line_gets_an_error_and_changes_nothing() {
 }
 
 #[test]
-fn progress_that_crosses_with_the_end_of_its_message_does_no_harm() {
+fn a_progress_line_that_arrives_after_the_result_of_its_message_is_ignored() {
     let mut scene = starting(&[1]);
     scene.lines();
     scene.of("started", 1);
@@ -635,7 +635,7 @@ fn many_invalid_lines_in_a_row_kill_the_worker_and_blame_no_message() {
 }
 
 #[test]
-fn invalid_lines_between_valid_ones_add_up() {
+fn invalid_lines_count_towards_the_kill_limit_even_with_valid_lines_between_them() {
     let mut scene = starting(&[1]);
     scene.lines();
     for count in 1..=NONSENSE_IN_A_RUN {
@@ -761,7 +761,7 @@ fn further_lines_about_a_settled_message_are_ignored() {
 }
 
 #[test]
-fn the_last_refused_line_is_evidence() {
+fn the_last_invalid_line_of_a_worker_is_included_in_the_report_of_its_end() {
     let mut scene = silent();
     scene.send("first");
     scene.send("I am\x1b ready");
@@ -828,7 +828,7 @@ fn a_worker_in_a_pool_gets_as_many_messages_as_it_handles_at_once() {
 }
 
 #[test]
-fn a_worker_in_a_pool_gets_more_if_it_is_fast_or_waits_for_a_batch() {
+fn a_worker_in_a_pool_gets_more_messages_at_once_if_it_is_fast_or_waits_for_a_batch() {
     let mut fast = in_pool("");
     for batch in [1..2, 2..4, 4..8] {
         assert_eq!(fast.lines().len(), batch.clone().count());
@@ -843,7 +843,7 @@ fn a_worker_in_a_pool_gets_more_if_it_is_fast_or_waits_for_a_batch() {
 }
 
 #[test]
-fn if_a_worker_is_silent_after_a_start_all_its_started_messages_are_suspects() {
+fn if_a_worker_is_silent_after_starting_a_second_message_both_messages_count_as_hung() {
     let mut scene = starting(&[1, 2, 3]);
     scene.lines();
     scene.of("started", 1);
@@ -908,7 +908,7 @@ fn a_failing_worker_that_collects_batches_still_gets_a_whole_one() {
 }
 
 #[test]
-fn with_a_retry_delay_a_sick_worker_loses_its_messages_only_once_and_never_for_a_requested_delay() {
+fn with_a_retry_backoff_the_queued_messages_of_a_sick_worker_are_returned_once_unless_it_sets_retry_after_ms() {
     for (fields, expected) in [("", vec![6, 7]), (r#","retry_after_ms":50"#, vec![])] {
         let mut scene = ready(r#"{"type":"ready","starts":true,"prefetch":1}"#, &[]);
         scene.state.change(WorkerLimits {

@@ -1,5 +1,5 @@
-//! Chooses messages for the workers whose retries are slowed. They are not in [`Mailbox::free`], so all other workers
-//! go first.
+//! Chooses messages for the workers whose retries are slowed.
+//! They are not in [`Mailbox::free`], so all other workers go first.
 //!
 //! [`Mailbox::free`]: crate::mail::Mailbox::free
 

@@ -1,5 +1,5 @@
-//! Handles a worker's result `failed`, before version 7 of the state machine. The message is charged an attempt, unless
-//! the worker is sick and it is the message's last attempt.
+//! Handles a worker's result `failed`, before version 7 of the state machine.
+//! The message is charged an attempt, unless the worker is sick and it is the message's last attempt.
 //!
 //! After failures on `suspect_after` different messages the worker is sick. It then gets single messages with pauses
 //! between them, until one succeeds.

@@ -1,4 +1,4 @@
-//! The last errors of messages, and how many messages have each.
+//! Lists the last errors of messages, and how many messages have each.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

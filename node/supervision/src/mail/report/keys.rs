@@ -1,4 +1,4 @@
-//! Read-only reports about keys and their state.
+//! Provides read-only reports about keys and their state.
 
 use pando_protocol::ids::Path;
 use pando_protocol::keyed::{KeyRow, KeySummary};

@@ -1,4 +1,4 @@
-//! The children of a supervisor in start order. Finding or removing one child does not visit the others.
+//! Defines the children of a supervisor in start order. Finding or removing one child does not visit the others.
 
 use std::fmt;
 use std::ops::RangeInclusive;

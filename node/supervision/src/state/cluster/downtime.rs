@@ -1,4 +1,4 @@
-//! What the cluster remembers of a member that recovers from a failure. `tree/recovery.rs` has the rules.
+//! Defines the state of a member that recovers from a failure. `tree/recovery.rs` has the rules.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

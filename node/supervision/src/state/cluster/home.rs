@@ -1,4 +1,4 @@
-//! The record of the node on which a child stays. `placement/homes.rs` and `nodes/homes.rs` have the rules.
+//! Stores the record of the node on which a child stays. `placement/homes.rs` and `nodes/homes.rs` have the rules.
 
 use pando_protocol::added;
 use pando_protocol::ids::{Incarnation, NodeName, SessionId};

@@ -1,4 +1,4 @@
-//! What the cluster remembers of a job. `tree/jobs.rs` and `endings/jobs.rs` have the rules.
+//! Defines the stored state of a job. `tree/jobs.rs` and `endings/jobs.rs` have the rules.
 
 use std::time::Duration;
 

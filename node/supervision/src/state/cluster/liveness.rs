@@ -1,4 +1,4 @@
-//! The state of runs that fail their liveness check.
+//! Stores the state of runs that fail their liveness check.
 
 use std::time::Duration;
 

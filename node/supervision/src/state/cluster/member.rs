@@ -1,4 +1,4 @@
-//! The members of a tree: the settings, the current phase and the history of each supervisor and process.
+//! Defines the members of a tree: the settings, the current phase and the history of each supervisor and process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What the state knows about runs with `on_disconnect = "continue"` or `stop_after`.
+//! Defines the state of runs with `on_disconnect = "continue"` or `stop_after`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The penalties for which placement avoids a node. A [`Refusal`] concerns one child, and a [`NodePenalty`] all.
+//! Stores the penalties for which placement avoids a node. A [`Refusal`] concerns one child, and a [`NodePenalty`] all.
 
 use std::time::Duration;
 

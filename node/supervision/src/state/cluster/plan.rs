@@ -1,4 +1,4 @@
-//! The planned restart or move of a run that is still working. `tree/turns.rs` decides when the run is stopped.
+//! Stores the planned restart or move of a run that is still working. `tree/turns.rs` decides when the run is stopped.
 
 use pando_protocol::ids::NodeName;
 use serde::{Deserialize, Serialize};

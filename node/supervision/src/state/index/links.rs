@@ -1,4 +1,4 @@
-//! An index of the dependencies between members, and of the pools that run on every node.
+//! Indexes the dependencies between members, and the pools that run on every node.
 
 use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::Path;

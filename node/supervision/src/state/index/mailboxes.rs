@@ -1,4 +1,4 @@
-//! The mailboxes that keep results, and those whose notices about dead letters wait.
+//! Indexes the mailboxes that keep results, and those whose notices about dead letters wait.
 
 use imbl::{OrdMap, OrdSet};
 use pando_protocol::ids::Path;

@@ -1,5 +1,5 @@
-//! Indexes the children that wait for slots while their colocated siblings already run. This happens, for example, if a
-//! colocated pool is scaled beyond the capacity of its node.
+//! Indexes the children that wait for slots while their colocated siblings already run.
+//! This happens, for example, if a colocated pool is scaled beyond the capacity of its node.
 //!
 //! The cluster-wide placement queue records how many slots such a supervisor needs, and computes that again after each
 //! restart of a running sibling. Visiting every waiting child each time would be slow. So each colocated supervisor

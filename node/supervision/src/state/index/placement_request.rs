@@ -1,4 +1,4 @@
-//! Placement requests: the free slots that must exist before it is worth trying to place a child or group.
+//! Defines a placement request: the free slots that a child or group needs before placement tries it.
 //!
 //! A request only filters which waiting children are tried. It may ask for less than placement really needs, which
 //! merely causes an attempt that fails. It must never ask for more, or a child would wait although it fits.

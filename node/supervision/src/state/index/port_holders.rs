@@ -1,5 +1,5 @@
-//! Lists the children that have each fixed port of each node. A child has its ports on the node of its run, and on the
-//! node that is reserved for its next run.
+//! Lists the children that have each fixed port of each node.
+//! A child has its ports on the node of its run, and on the node that is reserved for its next run.
 
 use std::collections::BTreeSet;
 

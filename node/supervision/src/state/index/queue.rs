@@ -1,5 +1,6 @@
-//! A queue of members that wait for free slots. Members with the same placement request, that is the same need for
-//! slots and labels, share a sub-queue called a *line*. If no node meets a request, its whole line is skipped.
+//! Queues the members that wait for free slots, grouped by the slots and node labels that they need.
+//! That need is their placement request. Members with the same request share a sub-queue called a *line*. If no node
+//! meets a request, its whole line is skipped.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};

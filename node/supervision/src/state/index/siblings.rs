@@ -1,5 +1,5 @@
-//! Finds the child that a supervisor waits for, such as the first that is not ready, without scanning all its children
-//! again after each change.
+//! Finds the child that a supervisor waits for, such as the first that is not ready.
+//! This avoids a scan of all its children after each change.
 //!
 //! Each search keeps a set of *candidates*, the children that may match. At first these are all children. A search
 //! drops each candidate that does not match, and a child becomes a candidate again when it changes. The result is

@@ -1,5 +1,5 @@
-//! Counts, on each node, the siblings that have the same label in `place.spread`, so that placement can spread them. A
-//! child counts on the node that is reserved for its next run, if there is one. Otherwise children that move at the
+//! Counts, on each node, the siblings that have the same label in `place.spread`, so that placement can spread them.
+//! A child counts on the node that is reserved for its next run, if there is one. Otherwise children that move at the
 //! same time would all choose the same node, because it would still look empty.
 
 use std::collections::BTreeMap;

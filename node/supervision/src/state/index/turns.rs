@@ -1,5 +1,6 @@
-//! An index for planned restarts and moves, which stop only a few workers of a pool at a time. It finds the workers
-//! that wait to be stopped, and those that are unavailable, without visiting the rest of their pool.
+//! Indexes the workers for planned restarts and moves, which stop only a few workers of a pool at a time.
+//! It finds the workers that wait to be stopped, and those that are unavailable, without visiting the rest of their
+//! pool.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Lists the members that may keep their tree from being whole, so that no rule visits the others to judge a spec.
+//! Indexes the members that may keep their tree from being whole, so that judging a spec needs no full scan.
 
 use imbl::OrdSet;
 use pando_protocol::ids::Path;

@@ -1,5 +1,5 @@
-//! The content of a message in a mailbox. It is stored compactly, because a million messages may wait, and most have
-//! only a payload.
+//! Defines the content of a message in a mailbox.
+//! It is stored compactly, because a million messages may wait, and most have only a payload.
 
 use std::sync::Arc;
 use std::time::Duration;

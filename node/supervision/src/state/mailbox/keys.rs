@@ -1,4 +1,4 @@
-//! The order of the messages of each key, and the state of the keys.
+//! Stores the order of the messages of each key, and the state of the keys.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! How many messages a fast worker gets beyond its prefetch.
+//! Computes how many messages a fast worker gets beyond its prefetch.
 //!
 //! Each result and each delivery goes through the Raft log. A fast worker would finish its prefetched messages long
 //! before more arrive, so its node buffers further messages for it. A slow worker gets no such buffer, because other

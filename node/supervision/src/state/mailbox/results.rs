@@ -1,4 +1,4 @@
-//! The messages that a mailbox with `keep_results` still stores after they are done or cancelled.
+//! Stores the messages that a mailbox with `keep_results` still stores after they are done or cancelled.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Who has sent a message.
+//! Records who has sent a message.
 
 use std::num::NonZeroU64;
 

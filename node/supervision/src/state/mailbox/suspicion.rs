@@ -1,5 +1,5 @@
-//! The state with which Pando tells messages that crash their worker from workers that are broken themselves. See
-//! `docs/failed-messages.md`.
+//! Stores the evidence that distinguishes messages that crash their worker from workers that are broken.
+//! See `docs/failed-messages.md`.
 
 use std::time::Duration;
 

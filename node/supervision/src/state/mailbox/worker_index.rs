@@ -1,5 +1,5 @@
-//! An index of the workers of a mailbox that are sick, paused or reserved for certain messages. It saves each delivery
-//! from scanning a large pool for them.
+//! Indexes the workers of a mailbox that are sick, paused or reserved for certain messages.
+//! It saves each delivery from scanning a large pool for them.
 
 use std::time::Duration;
 

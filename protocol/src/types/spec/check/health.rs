@@ -1,4 +1,4 @@
-//! The bounds of health checks.
+//! Checks the limits of the spec keys for health checks.
 
 use super::{Check, Written};
 use crate::types::ids::Path;

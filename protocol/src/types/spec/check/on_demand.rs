@@ -1,4 +1,4 @@
-//! The bounds of templates and tasks.
+//! Checks the limits of the spec keys for templates and tasks.
 
 use super::{Check, Written};
 use crate::types::ids::Path;

@@ -1,4 +1,4 @@
-//! The bounds of the keys `port`, `ports` and `service`.
+//! Checks the limits of the spec keys `port`, `ports` and `service`.
 
 use std::collections::BTreeSet;
 

@@ -75,7 +75,7 @@ fn duplicate_names_and_empty_supervisors_are_mistakes() {
 }
 
 #[test]
-fn processes_are_held_to_their_bounds() {
+fn each_key_of_a_process_is_refused_outside_its_limits() {
     assert_eq!(mistakes_of(|spec| spec.command.program.clear()), ["/t/a command"]);
     assert_eq!(
         mistakes_of(|spec| spec.command.args.push("\0".into())),
@@ -122,7 +122,7 @@ fn processes_are_held_to_their_bounds() {
 }
 
 #[test]
-fn backoffs_and_budgets_are_held_to_their_bounds() {
+fn backoff_and_budget_values_are_refused_outside_their_limits() {
     let backoff = |backoff| {
         mistakes(supervisor(vec![ChildSpec {
             backoff,

@@ -1,5 +1,5 @@
-//! Recognizes commands that hand their work to a daemon, such as `docker run`. Pando can stop only the descendants of a
-//! child, so it could not stop that work.
+//! Recognizes commands that hand their work to a daemon, such as `docker run`.
+//! Pando can stop only the descendants of a child, so it could not stop that work.
 
 use crate::types::spec::Command;
 

@@ -1,4 +1,4 @@
-//! Lets a log do without its damaged files. It repairs no entry, but drops those that a snapshot covers.
+//! Opens a Raft log without its damaged files. It repairs no entry, but drops those that a snapshot covers.
 //!
 //! Every file begins with a checkpoint, and so does every write into a file that is filled ahead. A checkpoint repeats the
 //! vote and all positions, so the log can begin there. Each step here leaves files from which the next start can do the same.

@@ -113,7 +113,7 @@ async fn a_log_that_has_lost_a_vote_is_damaged() {
 }
 
 #[tokio::test]
-async fn the_record_names_no_entry_that_is_uncommitted_or_unsynced() {
+async fn the_recorded_last_entry_is_never_an_uncommitted_or_unsynced_entry() {
     let folder = tempfile::tempdir().unwrap();
     let (mut log, expected, _) = written(folder.path()).await;
     append(&mut log, entries(ENTRIES..ENTRIES + 1)).await;
@@ -164,7 +164,7 @@ async fn a_checkpoint_inside_a_message_does_not_hide_the_entries_after_the_snaps
 }
 
 #[tokio::test]
-async fn only_a_single_voter_accepts_a_lost_end_of_its_log_that_its_snapshot_covers() {
+async fn a_truncated_log_that_the_snapshot_covers_opens_only_if_the_voter_has_no_peers() {
     let original = tempfile::tempdir().unwrap();
     let (_log, mut expected, _) = written(original.path()).await;
     expected.snapshot = expected.stored.entry;

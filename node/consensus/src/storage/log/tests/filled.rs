@@ -86,7 +86,7 @@ impl LastWrite {
 }
 
 #[test]
-fn a_small_write_does_not_grow_the_file_and_a_start_keeps_the_zeros() {
+fn a_preallocated_log_file_keeps_its_size_after_a_small_write_and_after_reopening() {
     let last = LastWrite::new(0, &filling());
     assert_eq!(last.before.len(), last.after.len());
     let (files, cuts) = last.open(&last.after).unwrap();
@@ -95,7 +95,7 @@ fn a_small_write_does_not_grow_the_file_and_a_start_keeps_the_zeros() {
 }
 
 #[test]
-fn any_sectors_of_the_last_write_may_be_missing_wherever_it_begins() {
+fn a_torn_last_write_is_recognized_at_any_offset_and_with_any_sectors_missing() {
     for shift in 0..SECTOR {
         let last = LastWrite::new(shift, &filling());
         for (sectors, (torn, intact)) in last.tears().enumerate() {
@@ -171,7 +171,7 @@ fn a_flipped_bit_is_damage_even_in_the_last_write() {
 }
 
 #[test]
-fn a_file_loses_its_zeros_if_a_smaller_log_size_ends_it_early() {
+fn a_preallocated_log_file_is_trimmed_if_a_lower_size_limit_starts_a_new_file_early() {
     let last = LastWrite::new(0, &filling());
     write(
         &mut last.open(&last.after).unwrap().0,

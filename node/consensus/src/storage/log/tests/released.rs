@@ -66,7 +66,7 @@ fn write_both(fills_ahead: bool) -> [TempDir; 2] {
 }
 
 #[test]
-fn a_log_that_is_not_filled_has_the_same_bytes() {
+fn a_log_without_preallocation_has_the_same_bytes_as_one_written_by_the_raft_log_crate() {
     let [ours, theirs] = write_both(false).map(|folder| contents(folder.path()));
     assert!(ours.len() > 2 && ours[0].0 > 0);
     assert!(ours == theirs);
@@ -74,7 +74,7 @@ fn a_log_that_is_not_filled_has_the_same_bytes() {
 
 /// A released build thus gets far enough to say that the rules are too new for it.
 #[test]
-fn the_library_reads_a_filled_log() {
+fn the_raft_log_crate_reads_a_log_with_preallocated_files() {
     let [ours, theirs] = write_both(true).map(|folder| {
         let log = open_with_library(folder.path());
         let entries: Vec<_> = log

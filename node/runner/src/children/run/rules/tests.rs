@@ -1,4 +1,4 @@
-//! Tests of the state machine of a run: each event in each phase, and the sequences in which the order of events matters.
+//! Tests of the state machine of a run: each event in each phase, and the sequences in which order matters.
 
 use pando_node_guard::messages::EndedHow;
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
@@ -156,7 +156,7 @@ fn row(run: fn() -> Run, input: fn() -> RunInput, expected: [&str; 5]) {
 }
 
 #[test]
-fn each_order_has_its_outcome_in_each_phase() {
+fn each_order_from_the_runner_causes_the_expected_actions_in_each_phase_of_a_run() {
     let mut stops = [
         "CancelChecks Stop -> Stopping",
         "CancelChecks Stop -> Stopping",
@@ -196,7 +196,7 @@ fn each_order_has_its_outcome_in_each_phase() {
 }
 
 #[test]
-fn each_message_of_the_guard_has_its_outcome_in_each_phase() {
+fn each_message_from_the_guard_causes_the_expected_actions_in_each_phase_of_a_run() {
     // The guard reports a start only for a run without a process.
     assert_eq!(
         Run::plain().outcome(STARTED),
@@ -243,7 +243,7 @@ fn each_message_of_the_guard_has_its_outcome_in_each_phase() {
 }
 
 #[test]
-fn each_report_has_its_outcome_in_each_phase() {
+fn each_report_causes_the_expected_actions_in_each_phase_of_a_run() {
     let if_wanted = |outcome| [outcome, outcome, "", "", ""];
     row(
         Run::plain,
@@ -297,7 +297,7 @@ fn each_report_has_its_outcome_in_each_phase() {
 }
 
 #[test]
-fn a_running_probe_holds_back_the_next_one_and_the_exit() {
+fn a_running_probe_delays_the_next_probe_and_the_report_of_the_exit() {
     let probing = || Run::plain().after([probe(), DRAINED]);
     row(probing, probe, ["SetNextProbe"; 5]);
     row(probing, || Report(RunReport::KillProbe), ["SetNextProbe KillProbe"; 5]);
@@ -343,7 +343,7 @@ fn a_brutal_kill_waits_neither_for_connections_nor_for_the_worker() {
 }
 
 #[test]
-fn a_stop_can_be_extended_up_to_a_limit_unless_it_is_capped() {
+fn a_stopping_run_can_extend_its_grace_period_up_to_a_limit_but_not_after_a_hurried_stop() {
     let extend = || Report(RunReport::Extend(MAX_EXTENSION * 2));
     let mut run = Run::plain().after([STARTED, STOP]);
     run.now += GRACE;
@@ -362,7 +362,7 @@ fn a_stop_can_be_extended_up_to_a_limit_unless_it_is_capped() {
 }
 
 #[test]
-fn an_exit_by_sigterm_is_delayed_only_if_the_sender_is_unknown() {
+fn the_report_of_an_exit_by_sigterm_is_delayed_only_if_pando_did_not_send_the_signal() {
     let ending = RunEnding::without_details(EndedHow::Signal(Signal::TERM), false);
     let delay = |input| Run::plain().after([STARTED, input]).rules.exit_delay(&ending);
     assert!(matches!(delay(RunInput::MainEnded), Some(ExitDelay::ServiceStop(_))));
@@ -372,7 +372,7 @@ fn an_exit_by_sigterm_is_delayed_only_if_the_sender_is_unknown() {
 }
 
 #[test]
-fn an_unready_run_keeps_the_failure_from_before_its_kill() {
+fn a_run_killed_as_unready_reports_the_last_probe_failure_from_before_the_kill() {
     let failed = |why: &str| RunInput::ProbeEnded(Some(Err(why.into())));
     let mut run = Run::plain().after([adapt(|spec| spec.ready = Ready::Notify { within: SECOND })]);
     assert_eq!(run.outcome(STARTED), "Started Watch AwaitReadiness -> Running");
@@ -390,7 +390,7 @@ fn an_unready_run_keeps_the_failure_from_before_its_kill() {
 }
 
 #[test]
-fn a_verdict_counts_only_if_the_kill_ended_the_worker() {
+fn a_worker_is_reported_as_idle_only_if_it_was_killed_and_did_not_exit_by_itself() {
     let end = |input| {
         let remains = Remains {
             started: vec![1, 2],
@@ -426,7 +426,7 @@ fn a_worker_that_exits_by_itself_after_a_hang_is_reported_as_hung() {
 }
 
 #[test]
-fn a_kill_for_memory_counts_only_for_the_living_main_process() {
+fn a_run_counts_as_out_of_memory_only_if_the_oom_kill_hit_its_main_process_before_it_ended() {
     for (before_end, after_end, expected) in [(PID, 9, OutOfMemory::Yes), (9, PID, OutOfMemory::No)] {
         let mut run = Run::plain().after([STARTED]);
         run.rules.note_oom_victim(before_end);
@@ -458,7 +458,7 @@ fn a_handover_keeps_the_state_of_a_living_run() {
 }
 
 #[test]
-fn a_handover_ends_a_drain() {
+fn after_a_handover_a_stopping_run_no_longer_waits_for_its_connections_to_drain() {
     let saved = Run::plain().after([STARTED, BUSY_STOP]).rules.save().unwrap();
     let mut new = Run::plain();
     assert_eq!(

@@ -28,7 +28,7 @@ fn a_cancelled_message_that_waits_on_the_node_never_reaches_the_worker() {
 }
 
 #[test]
-fn a_worker_gets_only_the_lines_that_it_has_asked_for_and_each_once() {
+fn a_worker_gets_cancel_and_withdraw_lines_only_if_its_ready_line_asks_for_them_and_each_only_once() {
     for (fields, at_once, after_start) in [
         ("", "", ""),
         (r#","cancels":true"#, "cancel m1", "cancel m2"),
@@ -92,7 +92,7 @@ fn a_hang_counts_even_if_the_worker_asks_for_a_delay_or_returns_the_message() {
 }
 
 #[test]
-fn a_message_with_the_id_of_a_cancelled_one_waits_for_its_end_and_holds_up_no_other() {
+fn a_message_that_reuses_the_id_of_a_cancelled_one_waits_for_its_result_without_blocking_others() {
     let mut scene = starting(&[1]);
     scene.lines();
     scene.of("started", 1);

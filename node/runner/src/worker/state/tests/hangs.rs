@@ -36,7 +36,7 @@ fn blame(scene: &Scene) -> (Vec<u64>, Vec<(u64, String)>) {
 }
 
 #[test]
-fn the_worker_is_killed_once_its_other_messages_are_settled_and_the_error_waits_for_its_exit() {
+fn a_worker_that_reports_a_hang_is_killed_once_its_other_messages_are_settled() {
     let mut scene = hanging();
     report_hang(&mut scene);
     assert_eq!(scene.of("returned", 3).verdict, None);
@@ -47,7 +47,7 @@ fn the_worker_is_killed_once_its_other_messages_are_settled_and_the_error_waits_
 }
 
 #[test]
-fn other_messages_get_one_more_timeout_and_are_not_blamed() {
+fn after_a_reported_hang_the_other_messages_get_one_more_timeout_and_are_not_blamed() {
     for reports_progress in [false, true] {
         let mut scene = hanging();
         report_hang(&mut scene);
@@ -82,14 +82,14 @@ fn if_the_worker_does_not_answer_all_its_started_messages_are_suspected() {
 }
 
 #[test]
-fn a_late_success_counts() {
+fn a_done_result_that_arrives_after_the_handling_timeout_is_accepted_and_no_message_is_blamed() {
     let mut scene = hanging();
     assert_eq!(scene.of("done", 1).settlements, [done(1)]);
     assert_eq!(blame(&scene), (vec![], vec![]));
 }
 
 #[test]
-fn a_cancel_by_id_ends_no_worker_and_does_not_release_a_hung_message() {
+fn cancelling_a_message_by_id_kills_no_worker_and_does_not_clear_an_earlier_hang() {
     let mut scene = ready(r#"{"type":"ready","starts":true,"reports_hangs":true}"#, &[1]);
     scene.lines();
     scene.of("started", 1);
@@ -104,7 +104,7 @@ fn a_cancel_by_id_ends_no_worker_and_does_not_release_a_hung_message() {
 }
 
 #[test]
-fn the_errors_of_many_hangs_have_a_limit() {
+fn the_error_texts_of_many_hung_messages_are_limited_in_total_size() {
     let numbers = Vec::from_iter(1..=100);
     let mut scene = ready(r#"{"type":"ready","starts":true,"reports_hangs":true}"#, &numbers);
     scene.state.change(WorkerLimits {
