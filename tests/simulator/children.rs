@@ -16,7 +16,9 @@ use serde_json::{Value, json};
 use crate::clients::{CRASHER, MAILBOX};
 use crate::ground_truth::{Crash, GroundTruth};
 use crate::keys::ECHO;
-use crate::parts::{BYSTANDER, FRAGILE, JOB, KEPT, MEMBER, NEEDY, PATIENT, PINNED, SIBLING, STAYING, TASK_WORKER, WEB};
+use crate::parts::{
+    BYSTANDER, FRAGILE, JOB, KEPT, MEMBER, NEEDY, NEEDY_JOB, PATIENT, PINNED, SIBLING, STAYING, TASK_WORKER, WEB,
+};
 use crate::surroundings::trace;
 use crate::triggers::{self, Trigger};
 use crate::worker_socket::WorkerSocket;
@@ -76,7 +78,7 @@ impl Child {
             ready_at: if program == WEB { now + after } else { now },
             end: match program.as_str() {
                 CRASHER => Some((now + after, EndedHow::Code(1), false)),
-                JOB => Some((now + after, EndedHow::Code(0), false)),
+                JOB | NEEDY_JOB => Some((now + after, EndedHow::Code(0), false)),
                 _ => None,
             },
             failure: (program == FRAGILE).then_some(match after {
@@ -155,9 +157,10 @@ impl Child {
             .as_str()
     }
 
-    /// Whether it may be ended on a healthy node, because it restarts with its group or its tree, or because it hangs.
+    /// Whether it may be ended on a healthy node, because it restarts with its group or its tree, gets a new version,
+    /// or hangs.
     pub fn may_be_interrupted(&self) -> bool {
-        [MEMBER, NEEDY, SIBLING].contains(&self.program.as_str())
+        [MEMBER, NEEDY, NEEDY_JOB, SIBLING].contains(&self.program.as_str())
             || self.tasks.as_ref().is_some_and(TaskWorker::deserves_kill)
     }
 
@@ -217,7 +220,7 @@ impl Child {
             self.end_at(now, EndedHow::Code(1), false);
         }
         self.play_drawn_work(now, truth);
-        if self.program == NEEDY && truth.is_dependency_away {
+        if [NEEDY, NEEDY_JOB].contains(&self.program.as_str()) && truth.is_dependency_away {
             self.end_at(now + STOP_MS, EndedHow::Code(1), false);
         }
         let (_, how, is_killed) = self.end.take_if(|(at, ..)| *at <= now)?;

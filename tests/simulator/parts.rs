@@ -22,6 +22,8 @@ pub const MEMBER: &str = "member";
 pub const JOB: &str = "job";
 /// The program that exits while a dependency outside the cluster is away.
 pub const NEEDY: &str = "needy";
+/// The program of a job that fails while that dependency is away.
+pub const NEEDY_JOB: &str = "needy-job";
 /// The program of the failing tree that ends while its database is away.
 pub const FRAGILE: &str = "fragile";
 /// The other program of that tree, if the failure must not stop it.
@@ -40,6 +42,8 @@ pub const DEPENDENCY: &str = "/after/job";
 pub const DEPENDENT: &str = "/after/late";
 /// The job of the tree that fails as a whole.
 pub const MIGRATION: &str = "/escalating/job";
+/// For how long a new worker of [`Part::Edition4`] must stay healthy.
+pub const DEPLOYED_HEALTHY_MS: u64 = 1_000;
 pub const KEPT: &str = "/kept/kept";
 pub const STAYING: &str = "/stay/db";
 pub const EVERY_NODE: &str = "/every-node/";
@@ -78,6 +82,8 @@ pub enum Part {
     Edition3,
     /// A tree of edition 3 that fails as a whole in that outage, and has a job that must not run again.
     Escalating,
+    /// A tree of edition 4 with a migration and a pool. It gets new versions before, during and after that outage.
+    Edition4,
     /// Three children with the same fixed port.
     Ports,
     /// A tree that gets two new specs and a revert at each update of the servers.
@@ -88,7 +94,7 @@ pub enum Part {
     Failing,
     /// A child that only one node may run.
     Pinned,
-    /// The optional trees without an edition get edition 2 or 3.
+    /// The optional trees without an edition get edition 2, 3 or 4.
     Editions,
     /// Most optional trees are applied during the faults.
     Late,
@@ -136,6 +142,7 @@ pub fn draw(seed: u64) -> BTreeSet<Part> {
         parts.extend(random.percent(chance).then_some(part));
     }
     parts.extend((random.percent(8) && parts.contains(&Problems)).then_some(Calm));
+    parts.extend(random.percent(40).then_some(Edition4));
     parts
 }
 
@@ -149,6 +156,28 @@ pub fn draw_outage(seed: u64, end: u64) -> Range<u64> {
     let mut random = Random::new(seed, 20);
     let begin = random.within(0..end / 4 + 1);
     begin..random.within(end / 2..end + 1)
+}
+
+/// The tree of [`Part::Edition4`]. Each version changes both of its programs, so its migration runs again.
+pub fn deployed_spec(version: u64) -> String {
+    format!(
+        "edition = 4\nname = 'edition4'\n\
+         [[children]]\nid = 'migrate'\ncommand = ['{NEEDY_JOB}', '100', '{version}']\njob = true\n\
+         [[children]]\nid = 'app'\ncommand = ['{NEEDY}', '0', '{version}']\ncount = 2\nafter = ['migrate']\n\
+         max_node_losses = 'unlimited'\nupdate.healthy_for = '{DEPLOYED_HEALTHY_MS}ms'\n"
+    )
+}
+
+/// Draws the milliseconds in which that tree gets a new version. One is so close to the beginning of the outage that
+/// the outage may halt the update. The faults of the run last until `end`.
+pub fn draw_deploys(seed: u64, end: u64) -> Vec<u64> {
+    let mut random = Random::new(seed, 21);
+    let near = draw_outage(seed, end)
+        .start
+        .saturating_sub(random.within(0..2 * DEPLOYED_HEALTHY_MS));
+    let times = [near, random.within(0..end + 1), random.within(0..end + 1)];
+    let chosen = Vec::from_iter(times.into_iter().filter(|_| random.percent(60)));
+    if chosen.is_empty() { vec![near] } else { chosen }
 }
 
 impl Part {
@@ -204,6 +233,7 @@ impl Part {
                 ),
                 child("app", "'needy'", "after = ['job']")
             ),
+            Self::Edition4 => return Some(deployed_spec(0)),
             Self::Ports => {
                 child("vote", "'vote'", "count = 2\nport = 80\nsame_port = true")
                     + &child("result", "'result'", "port = 80")
@@ -227,7 +257,7 @@ impl Part {
             Self::Web => WEB_WORKERS,
             Self::Patient | Self::Kept | Self::After | Self::Stay | Self::Escalating | Self::Reverts => 1,
             Self::Edition3 | Self::Ports => 3,
-            Self::Group => 2,
+            Self::Group | Self::Edition4 => 2,
             Self::Template => SPAWNED.len(),
             Self::EveryNode => nodes,
             _ => 0,

@@ -26,7 +26,7 @@ use crate::charges::Charges;
 use crate::clients::Clients;
 use crate::ground_truth::GroundTruth;
 use crate::machine::Machine;
-use crate::parts::{PINNED, Part};
+use crate::parts::{PINNED, Part, deployed_spec, draw_deploys};
 use crate::random::Random;
 use crate::schedule::Setup;
 use crate::surroundings::{now, trace};
@@ -53,6 +53,8 @@ pub enum ProgramEvent {
 pub struct Workload {
     /// The optional trees. A late one has the millisecond of the faults in which it is applied.
     trees: Vec<(Part, String, Option<u64>)>,
+    /// The milliseconds of the faults in which the tree of edition 4 gets a new version.
+    deploys: Vec<u64>,
     /// The milliseconds of the faults in which the database is away.
     outage: Range<u64>,
     tasks: Option<Tasks>,
@@ -87,7 +89,7 @@ impl Workload {
             // newer edition would keep its dependent waiting for longer than `starts` allows.
             if setup.has(Part::Editions) && !matches!(part, Part::Reverts | Part::After) && !text.contains("edition = ")
             {
-                text = format!("edition = {}\n{text}", random.pick(&[2, 3, 3]));
+                text = format!("edition = {}\n{text}", random.pick(&[2, 3, 4]));
             }
             // A rollback would lose a late tree.
             let may_be_late = !setup.has(Part::Rollback) && !matches!(part, Part::Tasks | Part::Reverts);
@@ -96,6 +98,11 @@ impl Workload {
         }
         Self {
             trees,
+            deploys: if setup.has(Part::Edition4) {
+                draw_deploys(seed, end)
+            } else {
+                Vec::new()
+            },
             outage,
             tasks: setup
                 .has(Part::Tasks)
@@ -127,6 +134,10 @@ impl Workload {
     pub fn act(&mut self, time: u64, clients: &mut Clients, truth: &mut GroundTruth) {
         truth.is_database_away = self.outage.contains(&time);
         self.apply_trees(Some(time), clients);
+        if self.deploys.contains(&time) && !self.is_pending(Part::Edition4) {
+            trace(format!("operator: deploys version {} of /edition4", time + 1));
+            clients.apply(&deployed_spec(time + 1));
+        }
         if let Some(tasks) = &mut self.tasks {
             tasks.send(time, clients);
         }

@@ -1,4 +1,4 @@
-//! Scenarios with trees of edition 3, whose children fail while an outside dependency is down.
+//! Scenarios with trees of editions 3 and 4, whose children fail while an outside dependency is down.
 
 use super::simulate;
 

@@ -22,7 +22,6 @@ const LONGEST_DELAY_MS: u64 = 498;
 const RESET_AFTER_MS: u64 = 5_000;
 /// Jitter shortens the pause of a failed member to 80 %. The rest is for the drift of clocks.
 const SHORTEST_PAUSE_PERCENT: u64 = 79;
-const LONGEST_PAUSE_MS: u64 = 60_000;
 /// A crash that is this close to the end of the budget's window may have left it, because clocks drift.
 const WINDOW_MARGIN_MS: u64 = 100;
 
@@ -84,6 +83,15 @@ impl FailingTree {
         }
     }
 
+    /// How many restarts this round allows.
+    fn allowed_restarts(&self) -> usize {
+        if self.policy.has_one_start() && self.failures > 0 {
+            0
+        } else {
+            self.policy.restarts()
+        }
+    }
+
     fn check_restart(&self) {
         let child = self.policy.child();
         let within = |window: u64| {
@@ -95,12 +103,12 @@ impl FailingTree {
         chances::note(EXACT);
         chances::note("restarts back off");
         let restarts = within(self.policy.within_ms());
-        if restarts > self.policy.restarts() {
+        if restarts > self.allowed_restarts() {
             violate(
                 EXACT,
                 format!(
                     "a budget of {} allowed {restarts} restarts of {child}",
-                    self.policy.restarts()
+                    self.allowed_restarts()
                 ),
             );
         }
@@ -141,13 +149,13 @@ impl FailingTree {
     }
 
     fn end_round(&mut self) {
-        if self.crashes <= self.policy.restarts() {
+        if self.crashes <= self.allowed_restarts() {
             violate(
                 EXACT,
                 format!(
                     "{} crashes have spent a budget of {}",
                     self.crashes,
-                    self.policy.restarts()
+                    self.allowed_restarts()
                 ),
             );
         }
@@ -190,6 +198,6 @@ impl FailingTree {
         }
         let pause = self.policy.first_pause_ms().unwrap_or(0) << self.failures.saturating_sub(1);
         let details = format!("{} runs {running:?} of {wanted:?} children", BudgetPolicy::ROOT);
-        Some((details, self.crashed_at + pause.min(LONGEST_PAUSE_MS)))
+        Some((details, self.crashed_at + pause.min(self.policy.longest_pause_ms())))
     }
 }

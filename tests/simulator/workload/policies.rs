@@ -42,7 +42,7 @@ impl HangHandling {
 
 impl MailPolicy {
     pub fn draw(random: &mut Random) -> Self {
-        let edition = random.pick(&[1, 2, 3, 3]);
+        let edition = random.pick(&[1, 2, 3, 4]);
         let is_first = edition == 1;
         let mut policy = Self {
             edition,
@@ -140,7 +140,7 @@ impl BudgetPolicy {
 
     pub fn draw(random: &mut Random) -> Self {
         let mut policy = Self {
-            edition: random.pick(&[1, 2, 3, 3]),
+            edition: random.pick(&[1, 2, 3, 4]),
             ending: random.pick(&[0, 1, 1, 2]),
             is_nested: random.percent(40),
             max_restarts: None,
@@ -167,7 +167,20 @@ impl BudgetPolicy {
 
     /// The first pause of a failed member, if it recovers.
     pub fn first_pause_ms(&self) -> Option<u64> {
-        self.pause_ms.or((self.edition == 3).then_some(5_000))
+        self.pause_ms.or(match self.edition {
+            3 => Some(5_000),
+            4 => Some(1_000),
+            _ => None,
+        })
+    }
+
+    pub fn longest_pause_ms(&self) -> u64 {
+        if self.edition == 4 { 10_000 } else { 60_000 }
+    }
+
+    /// Whether each try of the failed child ends with its first crash.
+    pub fn has_one_start(&self) -> bool {
+        self.edition == 4 && self.victim() == self.child()
     }
 
     pub fn child(&self) -> &'static str {
@@ -186,8 +199,8 @@ impl BudgetPolicy {
     pub fn victim(&self) -> &'static str {
         match self.when_spent {
             Some("hold") => self.child(),
-            None if self.edition == 3 && self.is_nested => Self::BRANCH,
-            None if self.edition == 3 => self.child(),
+            None if self.edition >= 3 && self.is_nested => Self::BRANCH,
+            None if self.edition >= 3 => self.child(),
             _ => Self::ROOT,
         }
     }

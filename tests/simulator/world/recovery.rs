@@ -24,6 +24,9 @@ pub(super) const RECOVERY_MS: u64 = 15_000;
 /// A handover that fails at each of its limits, and its lease, must end within this time.
 const LONGEST_HANDOVER_MS: u64 = 250_000;
 
+/// The trees that need the outside dependency, and must become whole without a command.
+const RECOVERING: [Part; 3] = [Part::Edition3, Part::Escalating, Part::Edition4];
+
 /// What a run waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -88,10 +91,10 @@ impl World {
         })
     }
 
-    /// How long the trees of edition 3 may pause after their outage. The pauses double, so the last one is at most as
-    /// long as the outage and two first pauses. After a drain, each worker of the pool must also stay healthy.
+    /// How long the trees may pause after the outage of their dependency. The pauses double, so the last one is at most
+    /// as long as the outage and two first pauses. After a drain, each worker of the pool must also stay healthy.
     fn time_to_recover(&self) -> u64 {
-        if !self.setup.has(Part::Edition3) && !self.setup.has(Part::Escalating) {
+        if !RECOVERING.into_iter().any(|part| self.setup.has(part)) {
             return 0;
         }
         let pace = RecoverPace::default();
@@ -229,7 +232,7 @@ impl World {
         if migration.is_some_and(|job| job.succeeded > 1) {
             violate("a recovery repeats no job", format!("{MIGRATION} has succeeded again"));
         }
-        for part in [Part::Edition3, Part::Escalating] {
+        for part in RECOVERING {
             let root = format!("/{}", part.name()).parse().expect("a path");
             if let Some(settled) = report::settled(cluster, &root)
                 && !settled.whole
