@@ -64,7 +64,8 @@ async def serve_async(handler: AsyncHandler, *, concurrency: int = 1, cancels: b
         # A second cancellation would interrupt the handler's cleanup.
         if message in tasks and not message._is_interrupted:
             message._is_interrupted = True
-            tasks[message].cancel()
+            # A task that is cancelled before its first step would never settle its message.
+            loop.call_soon(tasks[message].cancel)
 
     async def handle(message: Message) -> None:
         with _Attempt(link, message) as attempt:

@@ -1,5 +1,6 @@
 """How a worker ends a handler that hangs, or whose message is cancelled."""
 
+import time
 import unittest
 
 from fakes import SOON, Worker
@@ -80,3 +81,25 @@ class Cancelling(unittest.TestCase):
             worker.release()
             self.assertEqual(worker.next(2), ["done a", "started b"])
             self.assertEqual(worker.hear()["reply"], "new")
+
+    def test_a_message_that_is_cancelled_before_its_handler_has_begun_is_settled(self) -> None:
+        # The warning about the prefetch is logged between the start of a message and the first step of its handler.
+        program = """
+            import logging
+
+            class Slow(logging.Handler):
+                def emit(self, record):
+                    if "prefetch" in record.getMessage():
+                        time.sleep(0.5)
+
+            async def handler(message):
+                await asyncio.Event().wait()
+
+            logging.getLogger("pando").addHandler(Slow())
+            pando.serve(handler, concurrency=4)
+        """
+        worker = Worker(self, program)
+        worker.give("a", prefetch=2)
+        time.sleep(0.2)
+        worker.say({"type": "withdraw", "id": "a"})
+        self.assertEqual(worker.next(2), ["started a", "failed a"])
