@@ -108,7 +108,7 @@ fn affected(watched: &mut Watched) -> Vec<String> {
 fn a_problem_that_replaces_another_lists_the_subject_of_the_earlier_one_as_affected() {
     let mut watched = Watched::with("when_spent = 'hold'", &[("web", "count = 3")]);
     watched.world.crash_times("/t/web/0", 6);
-    assert_eq!(affected(&mut watched), ["member:/t/web/0 /t/web"]);
+    assert_eq!(affected(&mut watched), ["member:/t/web/0 /t/web/0"]);
     watched.world.crash_times("/t/web/1", 6);
     assert_eq!(affected(&mut watched), ["workers:/t/web /t/web"]);
 
@@ -124,6 +124,22 @@ fn a_problem_that_replaces_another_lists_the_subject_of_the_earlier_one_as_affec
     assert_eq!(affected(&mut watched), ["member:/t/web "]);
     watched.world.crash_times("/t/db", 6);
     assert_eq!(affected(&mut watched), ["member:/t/db /t/db /t/web"]);
+}
+
+#[test]
+fn a_failure_affects_the_dependents_in_other_trees_but_a_list_for_one_tree_names_none_of_them() {
+    let mut watched = Watched::with("when_spent = 'hold'\nrecover.base = '1m'", &[("db", "")]);
+    watched
+        .world
+        .apply(&written("name = 'shop'", &[("web", "after = '/t'")]));
+    watched.world.crash_times("/shop/web", 2);
+    watched.world.crash_times("/t/db", 6);
+    assert_eq!(affected(&mut watched), ["member:/t/db /shop/web /t/db"]);
+    assert!(!watched.list()[0].cause.contains("shop"));
+    assert_eq!(
+        watched.review().within(Some(&"/t".parse().unwrap()))[0].affects,
+        ["/t/db"]
+    );
 }
 
 #[test]
@@ -272,7 +288,7 @@ fn the_problem_of_a_failed_tree_ends_with_a_change_to_the_crashing_child_but_not
 }
 
 #[test]
-fn a_worker_has_its_own_health_although_its_pool_has_the_problem() {
+fn a_worker_that_has_not_crashed_is_healthy_although_its_pool_is_listed_as_crashing() {
     let mut watched = Watched::new(&[("p", "count = 3")]);
     for _ in 0..2 {
         watched.world.crash("/t/p/0", 1);

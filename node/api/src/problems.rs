@@ -172,6 +172,11 @@ impl ProblemList {
                 shown.push(problem.clone());
             }
         }
+        let root = Path::root(&within.tree());
+        let is_of_tree = |subject: &String| subject.parse::<Path>().is_ok_and(|path| path.is_within(&root));
+        for problem in &mut shown {
+            problem.affects.retain(is_of_tree);
+        }
         shown.sort_by_key(|problem| problem.severity);
         shown
     }

@@ -145,11 +145,15 @@ fn ended(mut problem: Problem, end: u64, is_inherited: bool) -> Problem {
     problem.because(sentence).advising("")
 }
 
-/// Whether a listed problem affects this subject, or a supervisor above it. An earlier problem of the subject may then
-/// only have become a part of that one.
+/// Whether a listed problem affects this subject, a supervisor above it, or one of its workers. An earlier problem of
+/// the subject may then only have become a part of that one.
 fn is_affected(subject: &str, affected: &BTreeSet<String>) -> bool {
     let mut upwards = std::iter::successors(Some(subject), |path| Some(path.rsplit_once('/')?.0));
-    upwards.any(|path| affected.contains(path))
+    let prefix = format!("{subject}/");
+    let mut below = affected
+        .range(prefix.clone()..)
+        .map_while(|path| path.strip_prefix(&prefix));
+    upwards.any(|path| affected.contains(path)) || below.any(|name| name.parse::<u32>().is_ok())
 }
 
 impl Watched {
@@ -192,8 +196,12 @@ mod tests {
         match kind {
             NO_LEADER | TOO_MANY => Problem::new(kind, "cluster", Severity::Critical, String::new()),
             "failed" => Problem::new(kind, "/t/a", Severity::Critical, String::new()).in_family("member"),
-            "tree_failed" | "other_failed" => {
-                let subject = if kind == "tree_failed" { "/t" } else { "/t/aa" };
+            "tree_failed" | "other_failed" | "worker_failed" => {
+                let subject = match kind {
+                    "tree_failed" => "/t",
+                    "worker_failed" => "/t/a/1",
+                    _ => "/t/aa",
+                };
                 let mut problem = Problem::new(kind, subject, Severity::Critical, String::new());
                 problem.affects = vec![subject.into()];
                 problem
@@ -219,6 +227,18 @@ mod tests {
             );
             assert_eq!(calls.join(", "), *expected, "at {second} s");
         }
+    }
+
+    #[test]
+    fn the_problem_of_a_pool_stays_open_while_one_of_its_workers_has_failed() {
+        play(&[
+            (0, "failed", ""),
+            (60, "failed", "Open failed"),
+            (61, "worker_failed", ""),
+            (110, "worker_failed", ""),
+            (111, "", ""),
+            (200, "", "Ended failed"),
+        ]);
     }
 
     #[test]

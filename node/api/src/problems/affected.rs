@@ -44,7 +44,14 @@ pub(super) fn name_all(
     let mut dependents = Vec::from_iter(listed.iter().map(of_node));
     for (by, problem) in covered {
         let mut upwards = std::iter::successors(Some(by.clone()), Path::parent);
-        if let Some(index) = upwards.find_map(|path| holders.get(&path))
+        // If all children of a supervisor are down, it has no problem of its own.
+        let below = || {
+            holders
+                .range(by.clone()..)
+                .find(|(path, _)| path.is_within(by))
+                .map(|(_, index)| index)
+        };
+        if let Some(index) = upwards.find_map(|path| holders.get(&path)).or_else(below)
             && let Some(path) = problem.path()
             && !path.is_within(by)
         {
@@ -52,7 +59,10 @@ pub(super) fn name_all(
         }
     }
     for ((problem, mut paths), dependents) in listed.iter_mut().zip(members).zip(dependents) {
-        problem.cause += &down_too(cluster, dependents.difference(&paths)).unwrap_or_default();
+        // A token for one tree may read the problems of its members, and must not learn of other trees.
+        let tree = problem.path().map(|path| path.tree());
+        let may_be_named = |path: &&Path| tree.as_ref().is_none_or(|tree| *tree == path.tree());
+        problem.cause += &down_too(cluster, dependents.difference(&paths).filter(may_be_named)).unwrap_or_default();
         paths.extend(dependents);
         if paths.len() > MOST_NAMED {
             paths = paths.iter().map(|path| Path::root(&path.tree())).collect();
@@ -106,8 +116,8 @@ fn own_members(cluster: &Cluster, problem: &Problem, stranded: &BTreeMap<NodeNam
     let Some(path) = problem.path() else {
         return BTreeSet::new();
     };
-    if let Some(pool) = pool_for(cluster, &path, problem) {
-        return [pool].into();
+    if pool_for(cluster, &path, problem).is_some() {
+        return [path].into();
     }
     let is_of_workers = problem.id == id_of(&path);
     let is_down = DOWN.iter().any(|kind| kind.is_kind_of(problem));
