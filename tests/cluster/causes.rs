@@ -58,7 +58,7 @@ fn a_node_with_a_broken_link_to_the_leader_keeps_its_children_and_serves_its_cli
 }
 
 #[test]
-fn a_blocked_tcp_port_is_named_and_its_node_is_tried_last() {
+fn a_blocked_tcp_port_of_a_node_is_a_problem_and_services_prefer_workers_on_other_nodes() {
     in_own_network(async {
         let mut cluster = separate_nodes(0, Timers::PATIENT).await;
         cluster

@@ -206,7 +206,7 @@ fn colocated_siblings_follow_a_child_that_is_added_again_to_the_node_of_its_old_
 }
 
 #[test]
-fn an_admin_can_rehome_a_child_that_is_gone() {
+fn pando_rehome_chooses_the_node_of_a_deleted_staying_child_for_its_return() {
     for (to, node) in [(NewHome::Node("n2".parse().unwrap()), "n2"), (NewHome::Any, "n1")] {
         let mut world = deleted();
         change(&mut world, Change::Planned(PlannedChange::Rehome(path(DB), to)));

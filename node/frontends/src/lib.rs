@@ -1,4 +1,4 @@
-//! Provides the interfaces of a node apart from QUIC, and its monitoring.
+//! Provides a node's HTTP API, dashboard and other interfaces for users and monitoring systems.
 //!
 //! | Module | Subject |
 //! | --- | --- |

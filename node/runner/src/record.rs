@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_without_a_process_scope_proves_no_session_over() {
+    fn a_session_file_that_names_no_process_scope_does_not_prove_that_a_session_has_ended() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join(FILE), "3\n5\n").unwrap();
         assert_eq!(found(folder.path()), []);

@@ -129,7 +129,7 @@ async fn a_child_without_place_stay_gets_its_changed_files_overwritten_but_keeps
 }
 
 #[tokio::test]
-async fn adding_or_removing_the_key_stay_loses_nothing() {
+async fn files_that_a_child_has_changed_survive_if_place_stay_is_added_or_removed() {
     for mut case in cases(None) {
         case.begin("a=1 db=1", &["db"]).await;
         case.child.marker = Some(FolderMarker::Write(1));
