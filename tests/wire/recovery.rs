@@ -6,7 +6,7 @@ use std::time::Duration;
 use pando_protocol::cause::{CauseChain, Exit};
 use pando_protocol::golden::Golden;
 use pando_protocol::ids::Path;
-use pando_protocol::spec::job::JobSpec;
+use pando_protocol::job::JobSpec;
 use pando_protocol::spec::{Recover, RecoverPace, TreePolicies, UpdatePolicy};
 use pando_supervision::cluster::{Downtime, DowntimeStage, Member};
 use pando_supervision::state::event_facts::EventFacts;
