@@ -546,6 +546,10 @@ pub const TRY_ANOTHER_NODE: RuleChange = RuleChange(RULES_10);
 /// Before, only a spent budget took the mark.
 pub const CRASHES_TAKE_GOOD_MARK: RuleChange = RuleChange(RULES_10);
 
+/// The time for which a try must last runs on through an exit with 0.
+/// Before, the downtime of a permanent child that often exits with 0 never ended.
+pub const TRY_OUTLASTS_NORMAL_EXITS: RuleChange = RuleChange(RULES_10);
+
 /// Applying a spec runs its failed jobs again, if a child waits for them.
 /// Before, only a change of the job did.
 pub const APPLY_RUNS_FAILED_JOBS: RuleChange = RuleChange(RULES_10);

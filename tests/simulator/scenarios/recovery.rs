@@ -1,6 +1,6 @@
 //! Scenarios with trees of editions 3 and 4, whose children fail while an outside dependency is down.
 
-use super::simulate;
+use super::{assert_in_order, simulate};
 
 #[test]
 fn failed_members_come_back_although_the_leader_and_then_all_nodes_are_lost_in_their_pause() {
@@ -14,4 +14,15 @@ fn failed_members_come_back_although_the_leader_and_then_all_nodes_are_lost_in_t
             "{member}: {trace}"
         );
     }
+}
+
+#[test]
+fn a_deploy_whose_migration_fails_in_an_outage_finishes_although_the_leader_is_lost() {
+    let trace = simulate("--seeds 2 --seconds 8 --parts edition4 --faults 4500+500:kill:leader");
+    let steps = [
+        "/edition4/migrate ends: Code(1)",
+        "/edition4/migrate ends: Code(0)",
+        "the update of /edition4/app has finished",
+    ];
+    assert_in_order(&trace, &steps);
 }

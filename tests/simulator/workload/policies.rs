@@ -178,9 +178,9 @@ impl BudgetPolicy {
         if self.edition == 4 { 10_000 } else { 60_000 }
     }
 
-    /// Whether each try of the failed child ends with its first crash.
+    /// Whether each try of the failed child ends with its first crash. An exit with 0 does not end a try.
     pub fn has_one_start(&self) -> bool {
-        self.edition == 4 && self.victim() == self.child()
+        self.edition == 4 && self.ending != 0 && self.victim() == self.child()
     }
 
     pub fn child(&self) -> &'static str {

@@ -136,3 +136,34 @@ fn job_run_ends_the_pause() {
     world.change(Change::Job(path(JOB), JobAction::Run)).unwrap();
     assert_eq!(time_to_run(&mut world, JOB), Duration::ZERO);
 }
+
+#[test]
+fn a_spec_that_changes_only_the_timeout_of_a_failed_migration_runs_it_again() {
+    let mut world = migrating(4, "");
+    crash(&mut world, JOB, 1);
+    world.apply(&site(4, "b", "timeout = '1h'"));
+    assert!(runs(&world, JOB));
+}
+
+#[test]
+fn a_second_job_shortens_the_pause_only_while_a_child_that_waits_for_it_is_down() {
+    let chain = |version: &str| {
+        let job = format!("job = true\ncwd = '{version}'");
+        let web = format!("count = 2\ncwd = '{version}'\nafter = 'seed'");
+        spec(
+            4,
+            &[
+                ("migrate", &job),
+                ("seed", &format!("{job}\nafter = 'migrate'")),
+                ("web", &web),
+            ],
+        )
+    };
+    let mut world = running(RULES, &chain("a"));
+    world.apply(&chain("b"));
+    crash(&mut world, JOB, 1);
+    assert!(is_about(time_to_run(&mut world, JOB), 10));
+    crash(&mut world, JOB, 1);
+    world.crash("/t/web/0", 1);
+    assert!(time_to_run(&mut world, JOB) <= secs(2));
+}

@@ -76,3 +76,23 @@ fn a_spec_loses_its_good_mark_if_a_process_crashes_three_times_in_its_first_minu
         assert_eq!(specs[1].complete, stays_good, "{rules} {wait} {crashes}");
     }
 }
+
+#[test]
+fn exits_with_0_neither_take_the_good_mark_nor_end_a_try() {
+    let mut world = running(RULES, &spec(4, &[("a", "")]));
+    let exit_regularly = |world: &mut World| {
+        for _ in 0..4 {
+            world.advance(secs(12));
+            world.crash("/t/a", 0);
+            assert!(!world.member("/t/a").has_failed_alone());
+        }
+    };
+    world.apply(&spec(4, &[("a", "cwd = 'b'")]));
+    exit_regularly(&mut world);
+    let specs = report::kept_specs(&world.sim.cluster, &path("/t").tree()).unwrap();
+    assert!(specs[1].complete);
+    world.advance(secs(20));
+    crash(&mut world, "/t/a", 6);
+    exit_regularly(&mut world);
+    assert!(world.member("/t/a").downtime.is_none());
+}

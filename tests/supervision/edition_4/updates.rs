@@ -119,10 +119,10 @@ fn an_update_that_has_halted_at_its_spare_worker_goes_on_too() {
 }
 
 #[test]
-fn an_update_that_would_revert_only_halts_while_an_old_worker_fails_too() {
-    for (old_crashes, expected) in [(0, "a"), (12, "b")] {
+fn a_written_revert_also_happens_in_an_outage_and_then_finishes() {
+    for old_crashes in [0, 6] {
         let mut world = updating(RULES, 4, "update.otherwise = 'revert'");
-        crash(&mut world, WORKERS[1], old_crashes.min(6));
+        crash(&mut world, WORKERS[1], old_crashes);
         for _ in 0..6 {
             world.advance_to_run(WORKERS[0]);
             world.crash(WORKERS[0], 1);
@@ -132,7 +132,7 @@ fn an_update_that_would_revert_only_halts_while_an_old_worker_fails_too() {
         }
         world.advance(secs(120));
         assert!(!is_halted(&world));
-        assert_eq!(versions(&world), [expected; 2]);
+        assert_eq!(versions(&world), ["a"; 2]);
     }
 }
 
@@ -161,6 +161,20 @@ fn the_last_old_copy_of_a_pool_stays_until_a_new_one_is_ready() {
         world.advance(secs(30));
         assert_eq!(versions(&world), ["b", "b"]);
     }
+}
+
+#[test]
+fn scale_does_not_remove_the_last_old_copy() {
+    let mut world = running(RULES, &pool(3, "a", ""));
+    WORKERS.iter().for_each(|worker| crash(&mut world, worker, 4));
+    world.crash_times(WORKERS[0], 1);
+    world.crash(WORKERS[1], 1);
+    apply_unready(&mut world, pool(3, "b", ""));
+    let refusal = world.change(Change::Apply(pool(3, "b", "count = 1"))).unwrap_err();
+    assert!(
+        refusal.to_string().contains("none of the new one is ready"),
+        "{refusal}"
+    );
 }
 
 #[test]

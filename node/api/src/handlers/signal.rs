@@ -53,6 +53,8 @@ impl Api {
                 format!(
                     "is a supervisor, and a supervisor has no process: name a child; `pando tree {path}` shows them"
                 )
+            } else if control.cluster().retry_pause(&path).is_some() {
+                format!("has no process, because it waits for a retry: `pando stop {path}` ends the retries")
             } else {
                 format!("has no process that runs now: `pando explain {path}` says why")
             };

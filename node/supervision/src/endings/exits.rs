@@ -664,7 +664,7 @@ impl Transition<'_> {
                 false => self.start_again_in_place(path, run, &cause, &payer, wait),
             };
         }
-        if self.cluster.has_one_start(path) {
+        if self.cluster.has_one_start(path) && !is_normal(&cause) {
             return hold_down(self, path, &cause);
         }
         match self.charge_own(path, &cause) {
@@ -721,7 +721,9 @@ impl Transition<'_> {
     /// still fits there and the start did not fail.
     fn restart_process(&mut self, path: &Path, run: &Run, cause: &Arc<CauseChain>, payer: String) {
         let wait = self.next_delay(path, cause);
-        self.note_charged_restart(path);
+        if !is_normal(cause) {
+            self.note_charged_crash(path);
+        }
         if let Some(group) = path.parent().filter(|parent| is_group(&self.cluster, parent)) {
             self.note(path, cause, true, payer, group_decision(path, wait));
             self.restart_group(&group, path, wait, true);
@@ -821,4 +823,9 @@ fn owed(cluster: &Cluster, run: &Run) -> Duration {
 /// Whether the start of a run has been reported.
 pub(super) fn has_begun(run: &Run) -> bool {
     !matches!(run.stage, Stage::Assigned)
+}
+
+/// Whether the run has exited normally. A permanent child may do that from time to time, and is not failing then.
+fn is_normal(cause: &CauseChain) -> bool {
+    cause.innermost().is_some_and(|cause| cause.class == CauseClass::Normal)
 }

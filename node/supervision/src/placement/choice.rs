@@ -322,10 +322,12 @@ fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
 /// the child, so that a drain never keeps a child down.
 pub(crate) fn can_stay(view: CachedView<'_>, path: &Path, run: &Run) -> bool {
     let could_leave = || has_reservation(view, path) || choose_for_move(view, path).is_ok();
-    can_return(view, path, &run.node, run.session)
-        && !(is_drained(view.cluster, &run.node) && could_leave())
-        && !finds_its_port_elsewhere(view, path, &run.node)
-        && !view.cluster.must_yield_to_new_worker(path)
+    let must_leave = || {
+        (is_drained(view.cluster, &run.node) && could_leave())
+            || finds_its_port_elsewhere(view, path, &run.node)
+            || view.cluster.must_yield_to_new_worker(path)
+    };
+    can_return(view, path, &run.node, run.session) && !must_leave()
 }
 
 /// Whether another child has a fixed port of this child on `here`, and placement would choose a node without that clash.

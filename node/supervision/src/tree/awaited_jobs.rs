@@ -11,25 +11,33 @@ use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::spec::TreeSpec;
 
 use crate::state::agenda::FollowUp;
-use crate::state::cluster::{Cluster, Member};
+use crate::state::cluster::{Cluster, Member, Process};
 use crate::state::intensity::{delay, pseudo_random};
 use crate::state::queries::{goes_on, is_meant_to_run};
 use crate::state::subtree::entries_within;
 use crate::state::transition::Transition;
+use crate::tree::specs::SpecOrigin;
 use crate::versions::APPLY_RUNS_FAILED_JOBS;
 
 impl Transition<'_> {
-    /// Shortens the pauses of the jobs that these members name, or are, if a child that names such a job is down.
+    /// Shortens the pauses of the jobs that these members are or wait for, if a child misses such a job.
     pub(crate) fn hasten_retries(&mut self, changed: &BTreeSet<Path>) {
         let cluster = &*self.cluster;
         if cluster.index.links.dependents.is_empty() {
             return;
         }
-        let named = changed.iter().flat_map(|path| cluster.named_in_after(path));
-        let mut jobs: BTreeSet<Path> = named.filter(|job| cluster.retry_pause(job).is_some()).collect();
-        jobs.extend(changed.iter().filter(|job| cluster.retry_pause(job).is_some()).cloned());
+        let mut jobs = BTreeSet::from_iter(changed.iter().filter(|job| cluster.is_job(job)).cloned());
+        let mut waiting = Vec::from_iter(changed.iter().cloned());
+        while let Some(path) = waiting.pop() {
+            for named in cluster.named_in_after(&path) {
+                if cluster.is_job(&named) && jobs.insert(named.clone()) {
+                    waiting.push(named);
+                }
+            }
+        }
+        jobs.retain(|job| cluster.retry_pause(job).is_some());
         for job in jobs {
-            let occasion = self.cluster.process(&job).and_then(|process| process.occasion());
+            let occasion = self.cluster.process(&job).and_then(Process::occasion);
             let earlier = occasion.map_or(0, |occasion| occasion.failures.saturating_sub(1));
             if let Some(pause) = recovery_pause(&self.cluster, &job, earlier)
                 && self.cluster.retry_pause(&job) > Some(pause)
@@ -41,11 +49,11 @@ impl Transition<'_> {
         }
     }
 
-    /// Runs the jobs that [`add_failed_jobs`] has listed, and reviews the pauses that the new spec may shorten.
-    pub(super) fn run_failed_jobs(&mut self, spec: &TreeSpec, differences: &[Difference]) {
-        for one in differences.iter().filter(|one| one.what == DifferenceKind::Started) {
-            if may_run_again(&self.cluster, &one.path) {
-                self.begin_occasion(&one.path, None, Duration::ZERO);
+    /// Runs the failed jobs of an applied spec again, and reviews the pauses that any new spec may shorten.
+    pub(super) fn run_failed_jobs(&mut self, spec: &TreeSpec, origin: SpecOrigin) {
+        if origin == SpecOrigin::Apply {
+            for job in failed_jobs(&self.cluster, spec) {
+                self.begin_occasion(job, None, Duration::ZERO);
             }
         }
         let own = spec.children().into_iter().map(|(path, _)| path);
@@ -65,30 +73,47 @@ fn recovery_pause(cluster: &Cluster, job: &Path, earlier: u32) -> Option<Duratio
     Some(delay(&pace.pauses(), earlier, pseudo_random(job, earlier.into())))
 }
 
-/// Whether a child that names this job in `after` should run, but is not healthy. A cron job is never missed.
+/// Whether a child that names this job in `after` should run, but is not healthy. A job is never down, so one that
+/// waits for this job only passes the question on to the children that name it.
 pub(crate) fn is_missed(cluster: &Cluster, job: &Path) -> bool {
-    let holders = cluster.index.links.dependents.get(job).into_iter().flatten();
-    let mut children = holders.flat_map(|holder| entries_within(&cluster.members, holder));
-    children.any(|(path, member)| {
-        member.process().is_some()
-            && path != job
-            && cluster.healthy_run(path).is_none()
-            && !cluster.is_cron_job(path)
-            && is_meant_to_run(cluster, path)
-    })
+    let mut seen = BTreeSet::from([job]);
+    let mut jobs = vec![job];
+    while let Some(job) = jobs.pop() {
+        let holders = cluster.index.links.dependents.get(job).into_iter().flatten();
+        for (path, member) in holders.flat_map(|holder| entries_within(&cluster.members, holder)) {
+            if member.process().is_none() || cluster.healthy_run(path).is_some() || !is_meant_to_run(cluster, path) {
+                continue;
+            }
+            if !cluster.is_job(path) {
+                return true;
+            }
+            if seen.insert(path) {
+                jobs.push(path);
+            }
+        }
+    }
+    false
 }
 
-/// Adds the failed jobs that children of this spec wait for, and that the spec does not change anyway.
+/// Lists the failed jobs that will run again, unless the spec changes them anyway.
 pub(super) fn add_failed_jobs(cluster: &Cluster, spec: &TreeSpec, found: &mut Vec<Difference>) {
-    if !cluster.follows(APPLY_RUNS_FAILED_JOBS) {
-        return;
-    }
-    let root = Path::root(&spec.name);
-    for job in BTreeSet::from_iter(spec.policies.after.values().flatten()) {
-        if job.is_within(&root) && may_run_again(cluster, job) && found.iter().all(|one| one.path != *job) {
+    for job in failed_jobs(cluster, spec) {
+        if found.iter().all(|one| one.path != *job) {
             found.push(Difference::new(job.clone(), DifferenceKind::Started));
         }
     }
+}
+
+/// The failed jobs of a tree that children of its spec wait for.
+fn failed_jobs<'s>(cluster: &Cluster, spec: &'s TreeSpec) -> BTreeSet<&'s Path> {
+    if !cluster.follows(APPLY_RUNS_FAILED_JOBS) {
+        return BTreeSet::new();
+    }
+    let root = Path::root(&spec.name);
+    let awaited = spec.policies.after.values().flatten();
+    awaited
+        .filter(|job| job.is_within(&root) && may_run_again(cluster, job))
+        .collect()
 }
 
 fn may_run_again(cluster: &Cluster, job: &Path) -> bool {

@@ -63,7 +63,7 @@ impl Transition<'_> {
     }
 
     /// Takes the mark too if a process keeps crashing, although its budget lasts.
-    pub(crate) fn note_charged_restart(&mut self, path: &Path) {
+    pub(crate) fn note_charged_crash(&mut self, path: &Path) {
         if !self.cluster.follows(CRASHES_TAKE_GOOD_MARK) {
             return;
         }

@@ -74,10 +74,11 @@ pub(super) fn look_again(change: &mut Transition<'_>, path: &Path) {
     if has_passed {
         replacement.unready_runs = 0;
     }
-    let may_go_on = has_passed && change.cluster.rollouts.goes_on_by_itself(&scope);
+    let is_last = change.cluster.rollouts.queues()[&scope].on_probation.len() == 1;
+    let may_go_on = has_passed && is_last && change.cluster.rollouts.goes_on_by_itself(&scope);
     change.cluster.records().rollouts.set_process(path, replacement);
     forgive_relapses(change, path);
-    if may_go_on && change.cluster.rollouts.queues()[&scope].on_probation.is_empty() {
+    if may_go_on {
         let resumed = Rollout {
             halted: None,
             ..rollout

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use pando_protocol::cause::CauseChain;
+use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Difference, DifferenceKind};
 
@@ -18,7 +18,10 @@ pub(crate) fn hold_down(change: &mut Transition<'_>, path: &Path, cause: &Arc<Ca
         Some(_) => "fails, and is tried again after a pause; its siblings keep running".into(),
         None => "stays down as failed; its siblings keep running".into(),
     };
-    let payer = if change.cluster.has_one_start(path) {
+    let has_escalated = cause
+        .outermost()
+        .is_some_and(|cause| cause.class == CauseClass::Escalated);
+    let payer = if change.cluster.has_one_start(path) && !has_escalated {
         "its try, which is one start"
     } else {
         "its own budget, which is spent"

@@ -68,7 +68,8 @@ pub(super) fn awaits_new_worker(cluster: &Cluster, path: &Path) -> bool {
             .is_some_and(|new| has_ports_of(cluster, path, new))
 }
 
-/// The processes of an update that have kept their old spec although they were down, and are still down.
+/// The processes of an update that have kept their old spec although they were down, and are still down. The list ends
+/// at the first process that misses a dependency, because the update pauses there.
 pub(super) fn still_down(cluster: &Cluster, scope: &Path) -> Vec<Path> {
     let outdated = cluster
         .rollouts
@@ -77,12 +78,13 @@ pub(super) fn still_down(cluster: &Cluster, scope: &Path) -> Vec<Path> {
         .into_iter()
         .flat_map(|all| &all.outdated);
     let down = outdated.take_while(|(is_up, ..)| !is_up).map(|(.., path)| path);
-    down.filter(|path| cluster.rollouts.was_down(path) && may_return(cluster, path))
+    down.take_while(|path| cluster.missing_for_update(path).is_none())
+        .filter(|path| cluster.rollouts.was_down(path) && may_return(cluster, path))
         .cloned()
         .collect()
 }
 
-fn has_healthy_worker(cluster: &Cluster, pool: &Path) -> bool {
+pub(super) fn has_healthy_worker(cluster: &Cluster, pool: &Path) -> bool {
     entries_within(&cluster.members, pool).any(|(path, _)| cluster.healthy_run(path).is_some())
 }
 

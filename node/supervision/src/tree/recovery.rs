@@ -13,18 +13,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::cause::CauseChain;
+use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::Path;
 use pando_protocol::spec::RecoverPace;
 
 use crate::state::cluster::{Cluster, DownReason, Downtime, DowntimeStage, Member};
 use crate::state::event_facts::EventFacts;
 use crate::state::intensity::{delay, pseudo_random};
+use crate::state::policies::last_class;
 use crate::state::queries::{goes_on, is_meant_to_run};
 use crate::state::steps::CHILD;
 use crate::state::subtree::{entries_within, upwards};
 use crate::state::transition::Transition;
 use crate::tree::isolation::start_if_wanted;
+use crate::versions::TRY_OUTLASTS_NORMAL_EXITS;
 
 impl Transition<'_> {
     /// Plans the next try of a member that has just failed, and reports that. Returns whether there will be one.
@@ -201,7 +203,7 @@ fn end_of_stage(cluster: &Cluster, path: &Path, pace: RecoverPace) -> Option<Dur
         }
         DowntimeStage::Pause => return None,
         DowntimeStage::Try if is_quiet(cluster, path, &downtime.culprit) => pace.healthy_for,
-        DowntimeStage::Try if was_charged(cluster, &downtime.culprit) => return None,
+        DowntimeStage::Try if has_crashed_at_a_cost(cluster, &downtime.culprit) => return None,
         // The time runs on through free restarts. Otherwise a worker that often exits to free memory would never last.
         DowntimeStage::Try => return downtime.due,
     };
@@ -236,9 +238,11 @@ fn is_quiet(cluster: &Cluster, path: &Path, culprit: &Path) -> bool {
     cluster.healthy_run(culprit).is_some() || is_up_as_supervisor || fails_alone || !is_meant_to_run(cluster, culprit)
 }
 
-fn was_charged(cluster: &Cluster, path: &Path) -> bool {
-    cluster
-        .member(path)
-        .and_then(|member| member.history.last())
-        .is_some_and(|entry| entry.charged)
+/// Whether a budget has paid for the last ending of this member, and that ending counts against its try.
+fn has_crashed_at_a_cost(cluster: &Cluster, path: &Path) -> bool {
+    let Some(member) = cluster.member(path) else {
+        return false;
+    };
+    let is_excused = cluster.follows(TRY_OUTLASTS_NORMAL_EXITS) && last_class(member) == Some(CauseClass::Normal);
+    !is_excused && member.history.last().is_some_and(|entry| entry.charged)
 }

@@ -16,10 +16,10 @@ use crate::state::queries::{goes_on, is_finished};
 use crate::state::rollouts::{CRASH_LOOP, Replacement, ReplacementStage, Rollout};
 use crate::state::subtree::{entries_within, upwards};
 use crate::tree::diff::{affects_placement, own_keys};
-use crate::tree::old_copies::{last_copy, may_return};
+use crate::tree::old_copies::{has_healthy_worker, last_copy, may_return};
 use crate::tree::reverted_jobs::plain_jobs;
 use crate::tree::specs::SpecOrigin;
-use crate::versions::{CONVERSION_IS_NO_GROWTH, EXCUSE_OLD_VERSIONS};
+use crate::versions::{CONVERSION_IS_NO_GROWTH, EXCUSE_OLD_VERSIONS, KEEP_OLD_COPIES};
 
 /// The rolling updates of one tree after a new spec.
 #[derive(Default)]
@@ -82,7 +82,8 @@ pub(crate) fn plan_rollouts(
     plan
 }
 
-/// Refuses to shrink a pool whose update has halted, if only workers of the new version would be left.
+/// Refuses to shrink a pool if only workers of the new version would be left, although its update has halted or none of
+/// its workers is healthy.
 pub(crate) fn ensure_old_version_stays(cluster: &Cluster, pool: &Path, count: u32) -> Result<(), Rejection> {
     let runs = |scope: &Path| {
         cluster
@@ -91,17 +92,21 @@ pub(crate) fn ensure_old_version_stays(cluster: &Cluster, pool: &Path, count: u3
             .get(scope)
             .is_some_and(|rollout| rollout.halted.is_none())
     };
-    let proven = entries_within(cluster.rollouts.processes(), pool)
-        .filter(|(path, one)| !runs(&one.scope) && !cluster.rollouts.is_unproven(path));
-    if proven
-        .filter_map(|(path, _)| path.index())
-        .min()
-        .is_none_or(|first| first < count)
-    {
+    let is_down = cluster.follows(KEEP_OLD_COPIES) && count > 0 && !has_healthy_worker(cluster, pool);
+    let first = entries_within(cluster.rollouts.processes(), pool)
+        .filter(|(path, one)| (is_down || !runs(&one.scope)) && !cluster.rollouts.is_unproven(path))
+        .filter_map(|(path, one)| Some((path.index()?, &one.scope)))
+        .min();
+    let Some((_, scope)) = first.filter(|(index, _)| *index >= count) else {
         return Ok(());
-    }
+    };
+    let reason = if runs(scope) {
+        "none of the new one is ready: wait for one, or"
+    } else {
+        "its update has halted:"
+    };
     let why = format!(
-        "would keep no worker of the old version, and its update has halted: run `pando revert {}` first",
+        "would keep no worker of the old version, and {reason} run `pando revert {}` first",
         pool.tree()
     );
     Err(Rejection::WrongState {

@@ -429,13 +429,12 @@ fn review(change: &mut Transition<'_>, path: &Path) {
             }
             None => String::new(),
         };
-        let is_outage = rollout.policy.resume && has_failing_old_process(&change.cluster, path);
         fail(
             change,
             &scope,
             rollout,
             format!("{path} {what}{excuse}{evidence}"),
-            excuse.is_empty() && !is_outage,
+            excuse.is_empty(),
         );
     }
 }

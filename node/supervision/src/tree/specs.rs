@@ -179,7 +179,7 @@ impl Transition<'_> {
         left.attach_to(&mut differences);
         self.start_root(&root);
         self.end_delays(&differences);
-        self.run_failed_jobs(&spec, &differences);
+        self.run_failed_jobs(&spec, origin);
         if matches!(origin, SpecOrigin::Revert(_)) {
             self.excuse_jobs(&spec.name);
         }
