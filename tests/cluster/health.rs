@@ -244,7 +244,7 @@ async fn health_and_metrics_show_crashes_node_losses_a_failed_tree_and_a_lost_ma
         (Some(1.0), false)
     );
 
-    // A crash, in the books of every voter, by its class; a restart by an operator ends a run too, and is no charged restart.
+    // A crash, in the state of every voter, by its class; a restart by an operator ends a run too, and is no charged restart.
     assert!(cluster.cli(&["kill", "/shop/web"]).status.success());
     assert!(cluster.cli(&["restart", "/shop/pool/worker"]).status.success());
     for voter in voters {

@@ -48,7 +48,7 @@ async fn without_a_quorum_the_survivor_stops_its_children_reports_that_and_refus
     assert!(cluster.cli(&["kill", "/t/a"]).status.success());
     let again = |row: &TreeRow| row.pid.is_some() && row.incarnation > before.incarnation;
     wait_until(
-        "the crash in the books",
+        "the crash in the state",
         SOON,
         async || cluster.row("/t/a").await,
         again,
@@ -145,7 +145,7 @@ async fn without_a_quorum_the_survivor_stops_its_children_reports_that_and_refus
     );
     cluster.node(&gone[1]).start();
     cluster.all_up().await;
-    // Until the nodes that are back have asked for sessions, the books still have their children as they were: only processes tell.
+    // Until the nodes that are back have asked for sessions, the state still has their children as they were: only processes tell.
     let copies = async || cluster.all_children().len();
     let each_with_its_helper = 2 * (CHILDREN.len() + KEPT.len());
     wait_until("all children to run", SOON, copies, |copies| {

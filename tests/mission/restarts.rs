@@ -70,7 +70,7 @@ async fn all_nodes_are_killed_at_once_and_the_tree_comes_back_with_its_history()
     cluster.whole("/t").await;
     assert!(cluster.cli(&["kill", "/t/a"]).status.success());
     wait_until(
-        "a crash in the books",
+        "a crash in the state",
         SOON,
         async || cluster.row("/t/a").await.restarts,
         |restarts| *restarts == 1,
