@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::added;
+use crate::types::codec::table as added;
 use crate::types::ids::Path;
 use crate::types::safe_text::one_line;
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::check::Written;
 use super::{Backoff, MAX_BACKOFF, MIN_BACKOFF};
-use crate::types::added;
+use crate::types::codec::table as added;
 
 /// A pause is shortened by up to this percentage, so that the members that failed together do not return together.
 const JITTER: u8 = 20;
