@@ -22,9 +22,9 @@
 #
 # Keys: the service `certs` makes the cluster's CA in a volume that no node sees. It puts each node's identity into that
 # node's volume, together with an *admin* identity, so that `docker-compose exec n1 pando ...` works. As a result,
-# everyone who may use Docker here is an administrator of this cluster. So is every child, because children run as the
-# node's user. That is fine for a trial. For real use, remove `--admin` below, make an identity for the operators with
-# `pando certs --admin`, and remove PANDO_IDENTITY from the image's environment.
+# everyone who may use Docker here is an administrator of this cluster. So is a child that is not confined, because
+# children run as the node's user. That is fine for a trial. For real use, remove `--admin` below, make an identity for
+# the operators with `pando certs --admin`, and remove PANDO_IDENTITY from the image's environment.
 
 x-environment: &environment
   PANDO_NODE_VOTERS: n1=n1:7400,n2=n2:7400,n3=n3:7400
@@ -33,6 +33,8 @@ x-environment: &environment
   PANDO_NODE_NETWORK: lan
   # The relay must reach the service on this port. All other services stay on the loopback of the nodes.
   PANDO_NODE_PUBLISH: "18080"
+  # The whole volume is hidden from confined children, because it also holds the admin's key.
+  PANDO_NODE_HIDE: /var/lib/pando
   # For the command line inside the containers.
   PANDO_ENDPOINTS: n1:7400,n2:7400,n3:7400,n4:7400,n5:7400
 

@@ -41,6 +41,7 @@ class Terminal:
     def __init__(self, home: Path, programs: Path, limit: int = LIMIT) -> None:
         self.home = home
         self.limit = limit
+        self.dev_flags = ""
         self.servers: list[subprocess.Popen[bytes]] = []
         self.environment = {"HOME": str(home), "PATH": f"{programs}:{os.environ['PATH']}", "LANG": "C.UTF-8"}
         home.chmod(0o711)  # Children with another user have their folders below it.

@@ -45,6 +45,7 @@ class Machine:
     def boot(self, prefix: str, voters: str, in_container: bool, with_cgroups: bool = False) -> None:
         (self.terminal.home / f"{self.name}.boot").write_text(f"{uuid.uuid4()}\n")
         flags = f"--name {self.name} --identity {self.name} --data data/{self.name} --advertise {self.endpoint} --voters {voters}"
+        flags += " --hide ca,admin"
         steps = (
             f"mount --bind {self.name}.boot /proc/sys/kernel/random/boot_id",
             "mount -t tmpfs tmpfs /dev/shm",

@@ -14,6 +14,7 @@ mod advice;
 mod arguments;
 mod command_files;
 mod commands;
+mod confinement;
 mod connection;
 mod context;
 mod differences;

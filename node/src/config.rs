@@ -58,6 +58,13 @@ pub struct Arguments {
     /// Capacity of this node, in slots; a child takes 1 slot unless its spec says otherwise
     #[arg(long, env = "PANDO_NODE_SLOTS", default_value_t = 100, value_parser = values::slots)]
     slots: u32,
+    /// A folder that confined children cannot use, such as one with secrets; may be repeated. The node always hides its data
+    /// and its identity. It can hide nothing in /etc
+    #[arg(long, env = "PANDO_NODE_HIDE", value_name = "DIR,..", value_parser = values::hidden_folders)]
+    hide: Vec<CommaList<PathBuf>>,
+    /// The account for confined children without the key user, if the node runs as root
+    #[arg(long, env = "PANDO_NODE_CHILD_USER", value_name = "USER", value_parser = values::child_user)]
+    child_user: Option<String>,
     /// Size of a voter's Raft log, such as 64MiB. Whenever the log has grown by this much, the voter takes a snapshot
     /// and deletes older entries. After a larger snapshot, it may wait several times as long [default: 64MiB, or a
     /// 32nd of a smaller disk]
@@ -208,6 +215,10 @@ pub struct Config {
     pub labels: Vec<Label>,
     /// Its capacity.
     pub slots: u32,
+    /// The further folders that it hides from confined children.
+    pub hidden: Vec<PathBuf>,
+    /// The account for confined children without `user`.
+    pub child_user: Option<String>,
     /// The size of the Raft log, from which all bounds of log and snapshots follow. The default depends on the disk.
     pub log_bytes: Option<u64>,
     /// The bytes of memory that it may use. With `None` only the limits of the system count.
@@ -304,6 +315,9 @@ pub enum ConfigError {
     /// An agent has no say in the rules.
     #[error("--hold-rules has no effect on an agent: remove it here, and give it to a voter")]
     HoldOnAgent,
+    /// Only root can change the user.
+    #[error("--child-user needs a node that runs as root: remove that setting, or run the node as root")]
+    ChildUserWithoutRoot,
     /// No room at all.
     #[error("--slots 0: a node without room runs nothing; leave the node out instead")]
     NoSlots,
@@ -322,6 +336,8 @@ impl Arguments {
             join,
             labels,
             slots,
+            hide,
+            child_user,
             log_size,
             memory_limit,
             http,
@@ -360,6 +376,9 @@ impl Arguments {
         if hold_rules.is_some() && !join && !voters.contains_key(&name) {
             return Err(ConfigError::HoldOnAgent);
         }
+        if child_user.is_some() && !rustix::process::geteuid().is_root() {
+            return Err(ConfigError::ChildUserWithoutRoot);
+        }
         if slots == 0 {
             return Err(ConfigError::NoSlots);
         }
@@ -384,6 +403,8 @@ impl Arguments {
             joins: join,
             labels: labels.concat(),
             slots,
+            hidden: hide.concat(),
+            child_user,
             log_bytes: log_size.map(|mebibytes| mebibytes << 20),
             memory_limit,
             rules: pando_supervision::RULES,

@@ -11,6 +11,7 @@ use pando_node_host::handover::{InheritedDescriptors, KeptDescriptors};
 use pando_node_runner::SavedSession;
 use pando_node_runner::children::SavedChildren;
 use pando_node_runner::record::SessionRecord;
+use pando_protocol::added;
 use pando_protocol::codec::{self, ANSWER_LIMIT};
 use pando_protocol::service::RoutingTable;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,9 @@ pub struct HandoverRecord {
     pub(crate) children: SavedChildren,
     pub(crate) routes: Arc<RoutingTable>,
     pub(crate) sockets: SavedSockets,
+    /// Whether the guard is new enough to confine children.
+    #[serde(default, with = "added::GuardConfines")]
+    pub(crate) guard_confines: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]

@@ -15,12 +15,14 @@ use pando_node_guard::{GuardLock, ObituaryContext, deliver, keep_copy_of_mark, m
 use pando_node_host::disk::remedy;
 use pando_node_host::threads::Pool;
 use pando_node_host::transport;
-use pando_node_runner::children::{Machine, ThisMachine};
+use pando_node_runner::children::{Confining, Machine, ThisMachine};
 use pando_node_runner::record::scope::ProcessScope;
 use pando_protocol::client::identity::Identity;
 use pando_protocol::ids::SessionId;
 use pando_protocol::session::ObituaryReply;
 use tokio::signal::unix::{SignalKind, signal};
+
+use crate::config::Config;
 
 /// The guard and the reapers of an earlier node process have this long to release the data folder.
 const LOCK_LIMIT: Duration = Duration::from_secs(10);
@@ -41,6 +43,9 @@ pub trait Host: Send + Sync {
 
     /// Prepares the cgroups for children.
     fn cgroups(&self, mark: &str) -> Cgroups;
+
+    /// Finds out how the node can confine its children.
+    fn confining(&self, config: &Config, has_old_guard: bool) -> Confining;
 
     /// The id of the node process.
     fn pid(&self) -> u32;
@@ -86,6 +91,10 @@ impl Host for Linux {
 
     fn cgroups(&self, mark: &str) -> Cgroups {
         Cgroups::prepare(mark)
+    }
+
+    fn confining(&self, config: &Config, has_old_guard: bool) -> Confining {
+        crate::confinement::prepare(config, has_old_guard)
     }
 
     fn pid(&self) -> u32 {

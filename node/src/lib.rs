@@ -22,6 +22,7 @@
 
 mod cluster_id;
 pub mod config;
+mod confinement;
 mod former_cluster;
 #[cfg(test)]
 mod golden;

@@ -570,6 +570,7 @@ async fn launch_children(
     options.disk = disk.clone();
     options.machine = resources.host.machine();
     options.cgroups = resources.cgroups.clone();
+    options.confining = resources.confining.clone();
     Pool::Lease
         .run(ChildProcesses::launch(options))
         .await

@@ -18,6 +18,7 @@ use pando_node_host::memory::Memory;
 use pando_node_host::threads::Pool;
 use pando_node_host::transport::node_port::{self, NodeListener};
 use pando_node_host::transport::{Credentials, Peers, host_names};
+use pando_node_runner::children::Confining;
 use pando_node_runner::files::{NodeFiles, adopt_packages};
 use pando_node_runner::record::SessionRecord;
 use pando_node_telemetry::traces::Traces;
@@ -45,6 +46,8 @@ pub struct Resources {
     pub disk: Disk,
     /// Its cgroups.
     pub cgroups: Cgroups,
+    /// How it confines its children.
+    pub confining: Arc<Confining>,
     /// Its build, as it announces it.
     pub build: Build,
     /// Whether it is about to switch to the installed program.
@@ -88,8 +91,13 @@ impl Resources {
             None => FolderClaim::take(&config, host.clone(), &disk).await?,
         };
         let cgroups = host.cgroups(&claim.mark);
+        let has_old_guard = inheritance.as_ref().is_some_and(|old| !old.record.guard_confines);
+        let confining = Arc::new(host.confining(&config, has_old_guard));
+        let mut enforces = (*cgroups.enforcement).clone();
+        enforces.abilities.confine = confining.report.problem.is_none();
+        enforces.confinement = Some(confining.report.clone());
         let build = Build {
-            enforces: Some(cgroups.enforcement.clone()),
+            enforces: Some(Arc::new(enforces)),
             ..builds::own(config.rules)
         };
         let cluster = identity.cluster().to_owned();
@@ -155,6 +163,7 @@ impl Resources {
                 cluster,
                 disk,
                 cgroups,
+                confining,
                 build,
                 upgrade: Upgrade::new(guard_build),
                 endpoint,

@@ -106,7 +106,7 @@ pub fn missing_certificate() -> Option<String> {
              ca.pem, cert.pem and key.pem into {shown}, and start the service again"
         )),
         io::ErrorKind::PermissionDenied => Some(format!(
-            "the service may not read {shown}/{file}: run `chown -R pando: {shown}`, and start the service again"
+            "the service may not read {shown}/{file}: run `chown -R pando: {shown}/`, and start the service again"
         )),
         _ => None,
     })

@@ -13,6 +13,7 @@ pub mod addresses;
 pub(crate) mod backup;
 mod batching;
 pub mod certs;
+pub(crate) mod confined_peers;
 mod deadlines;
 mod error;
 pub mod frames;

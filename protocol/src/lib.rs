@@ -59,6 +59,14 @@ pub mod child {
     pub use crate::worker::child::*;
 }
 
+#[cfg(feature = "client")]
+#[doc(hidden)]
+pub mod confined_peers {
+    //! Keeps confined children away from the sockets of Pando. Only its own programs need this.
+
+    pub use crate::client::confined_peers::*;
+}
+
 #[cfg(feature = "spec-files")]
 pub mod cron {
     //! Computes the times of a cron expression in a time zone.

@@ -7,6 +7,7 @@ mod addresses;
 mod auto_traits;
 mod backups;
 mod bank;
+mod confinement;
 mod containers;
 mod contexts;
 mod dev;

@@ -45,6 +45,8 @@ fn a_cluster_from_the_dockerfile_survives_its_node_processes_its_containers_and_
 fn survive_all_faults(image: Image) -> Result<()> {
     let _alone = alone();
     let mut project = shop_in_containers(image)?;
+    no_key_is_readable_for_a_child(&project).context("reading the keys from a child")?;
+    no_key_is_readable_for_a_child(&project).context("reading the keys from a child")?;
     a_killed_node_process_is_failed_over_by_its_obituary(&project).context("killing a node process")?;
     a_killed_container_is_failed_over_by_the_end_of_its_lease(&project).context("killing web's container")?;
     a_killed_leader_is_replaced_and_restarts_nothing_elsewhere(&project).context("killing the leader's container")?;
@@ -286,6 +288,13 @@ fn ending_of(project: &ComposeProject, watcher: &str, web: &Row) -> Result<proje
     let incarnation = web.incarnation.context("web had no incarnation")?;
     let ended = |project: &ComposeProject| project.ending(watcher, &web.path, incarnation);
     project.until("the ending stands in the history", SOON, ended)
+}
+
+fn no_key_is_readable_for_a_child(project: &ComposeProject) -> Result<()> {
+    let script = "cat /var/lib/pando/admin/key.pem /var/lib/pando/identity/key.pem 2>&1; true";
+    let said = project.pando("n1", &["exec", "shop/web", "--", "sh", "-c", script])?;
+    anyhow::ensure!(said.matches("Permission denied").count() == 2, "{said}");
+    Ok(())
 }
 
 fn node_of(row: &Row) -> Result<&str> {

@@ -11,12 +11,13 @@ use anyhow::Result;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use pando_node::config::Config;
 use pando_node::host::Host;
 use pando_node_guard::cgroups::Cgroups;
 use pando_node_guard::messages::Configuration;
 use pando_node_guard::{BootTime, GuardLock, LOCK_FILE, SparedProcesses};
 use pando_node_host::handover::{InheritedDescriptors, KeptDescriptors};
-use pando_node_runner::children::{ChildOptions, ChildrenError, GuardProcess, Machine, SavedGuard, Victims};
+use pando_node_runner::children::{ChildOptions, ChildrenError, Confining, GuardProcess, Machine, SavedGuard, Victims};
 use pando_node_runner::record::scope::ProcessScope;
 use pando_protocol::ids::SessionId;
 use tokio_util::sync::CancellationToken;
@@ -74,6 +75,15 @@ impl Host for PlayedHost {
 
     fn cgroups(&self, _: &str) -> Cgroups {
         Cgroups::default()
+    }
+
+    fn confining(&self, config: &Config, _: bool) -> Confining {
+        let mut confining = Confining {
+            hidden: vec![config.data.clone()],
+            ..Confining::default()
+        };
+        confining.report.problem = is_container(self.0.machine).then(|| "its container denies Landlock".into());
+        confining
     }
 
     fn pid(&self) -> u32 {

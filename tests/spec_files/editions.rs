@@ -171,7 +171,11 @@ fn edition_4_means_the_same_as_its_defaults_and_so_does_the_printed_spec() {
         let spec = tree(4, "", short);
         assert_eq!(
             spec,
-            tree(3, "recover = { base = '1s', cap = '10s', one_start = true }", long),
+            tree(
+                3,
+                "confine = 'if_possible'\nrecover = { base = '1s', cap = '10s', one_start = true }",
+                long
+            ),
             "{short}"
         );
         assert_eq!(spec, toml(&to_toml(&spec)).unwrap(), "{short}");
@@ -194,4 +198,44 @@ fn an_unknown_or_misplaced_edition_is_refused() {
         );
     }
     assert_eq!(only_mistake(&format!("{CHILD}edition = 2")).word, "edition");
+}
+
+#[test]
+fn confine_comes_from_the_child_then_its_supervisors_then_the_edition_and_skips_containers() {
+    use pando_protocol::spec::Confine::{Always, IfPossible, Never};
+    use pando_protocol::spec::{TreeSpec, Work};
+
+    let image = format!("image = {{ sha256 = '{}' }}", "ab".repeat(32));
+    let text = |root: &str, child: &str| {
+        format!("name = 't'\n{root}\n[[children]]\nid = 's'\n[[children.children]]\nid = 'a'\ncommand = ['x']\n{child}")
+    };
+    let confine = |spec: &TreeSpec| match &spec.children()[1].1.work {
+        Work::Process(process) => process.confine,
+        other => panic!("{other:?}"),
+    };
+    for (root, child, expected) in [
+        ("edition = 3", "", Never),
+        ("edition = 4", "", IfPossible),
+        ("edition = 4", "confine = false", Never),
+        ("edition = 4\nconfine = false", "", Never),
+        ("confine = true", "", Always),
+        ("confine = true", "confine = 'if_possible'", IfPossible),
+        ("variables.strict = true", "confine = '${var.strict}'", Always),
+        ("edition = 4\nconfine = true", &image, Never),
+        (&format!("edition = 4\n{image}"), "image = false", IfPossible),
+        ("", "env.confine = true", Never),
+    ] {
+        let spec = toml(&text(root, child)).unwrap();
+        assert_eq!(confine(&spec), expected, "{root} {child}");
+        assert_eq!(toml(&to_toml(&spec)).unwrap(), spec);
+    }
+    for (child, why) in [
+        ("confine = 'if-possible'", "if_possible"),
+        ("confine = 'true'", "expected true, false or"),
+        ("confine = 1", "expected true, false or"),
+        (&format!("confine = true\n{image}"), "needs no confinement"),
+    ] {
+        let refusal = toml(&text("", child)).unwrap_err().to_string();
+        assert!(refusal.contains(why), "{refusal}");
+    }
 }

@@ -133,6 +133,7 @@ fn web() -> ChildSpec {
         expand_env: false,
         has_new_archives: false,
         stops_only_main: false,
+        confine: Default::default(),
         exec: None,
         on_every_node: false,
         variable_files: Box::default(),

@@ -102,7 +102,10 @@ fn a_sent_env_file_is_private_from_edition_4_on_unless_its_entry_has_a_mode() {
     );
     let spec = |edition: u8, mode: u32, root: &str, child: &str| {
         fs::set_permissions(&local, Permissions::from_mode(mode)).unwrap();
-        let spec = read(folder.path(), &format!("edition = {edition}\n{root}\n{CHILD}{child}"));
+        let spec = read(
+            folder.path(),
+            &format!("edition = {edition}\nconfine = false\n{root}\n{CHILD}{child}"),
+        );
         let printed = to_toml(&spec.bundle.spec);
         assert_eq!(toml(&printed).unwrap(), spec.bundle.spec);
         printed[printed.find("files =").unwrap()..].to_owned()

@@ -629,6 +629,7 @@ fn setting_stop_signal_to_the_default_of_the_image_does_not_run_a_finished_job_a
             abilities,
             cgroup_problem: None,
             architecture: None,
+            confinement: None,
         }
         .into(),
     );

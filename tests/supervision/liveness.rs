@@ -32,6 +32,7 @@ fn announce(world: &mut World, name: &str, memory: bool) {
         abilities,
         cgroup_problem: Some("no cgroup".into()),
         architecture: None,
+        confinement: None,
     }));
     world.command(Command::NodeKnows {
         node,

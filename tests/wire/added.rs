@@ -1018,11 +1018,13 @@ fn health_and_limits() -> Vec<(String, Vec<u8>)> {
         open_files: 9,
         user: false,
         images: false,
+        confine: false,
     };
     let enforces = Enforcement {
         abilities,
         cgroup_problem: Some(text()),
         architecture: None,
+        confinement: None,
     };
     let recovery = PoolRecovery {
         restarting: "/t/p/0".parse().ok(),
@@ -1095,6 +1097,7 @@ fn handovers(golden: &mut Golden) {
 
     let descriptor: Option<pando_node_host::handover::DescriptorNumber> = serde_json::from_str("300").unwrap();
     golden.bytes("PaddedListener", &[line(1140, |padded| padded, descriptor)]);
+    golden.bytes("GuardConfines", &[line(1165, |confines| confines, true)]);
     let node = || "n1".parse().unwrap();
     let steps = [
         HandoverStep::Check,

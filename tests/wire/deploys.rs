@@ -1,12 +1,13 @@
-//! Defines the golden bytes of the fields for images from a registry, for good specs and for repairs.
+//! Defines the golden bytes of the fields for images from a registry, for good specs, for repairs and for confinement.
 
 use std::time::Duration;
 
+use pando_node_guard::messages::Confinement;
 use pando_protocol::files::Checksum;
 use pando_protocol::golden::Golden;
 use pando_protocol::live::LiveRun;
 use pando_protocol::package::{Image, ImageOrigin};
-use pando_protocol::spec::{Enforcement, ProcessSpec, ReadyOptions};
+use pando_protocol::spec::{Confine, Enforcement, NodeAbilities, NodeConfinement, ProcessSpec, ReadyOptions};
 use pando_supervision::cluster::Member;
 use pando_supervision::state::spec_history::KeptSpec;
 use pando_supervision::state::spec_watch::SpecWatch;
@@ -21,6 +22,22 @@ pub fn compare(golden: &mut Golden) {
         healthy_for: Duration::from_secs(10),
     };
     golden.bytes("CheckFields", &[line(1150, |of: LiveRun| of.ready_status, Some(400))]);
+    let mut node = NodeConfinement::default();
+    node.problem = Some("why".into());
+    node.exposed = Some("what".into());
+    node.only_if_required = true;
+    node.child_user = Some("pando".into());
+    golden.bytes(
+        "ConfinementFields",
+        &[
+            line(1160, |of: ProcessSpec| of.confine, Confine::IfPossible),
+            line(1160, |of: ProcessSpec| of.confine, Confine::Always),
+            line(1161, |of: NodeAbilities| of.confine, true),
+            line(1162, |of: Enforcement| of.confinement, Some(node)),
+            line(1163, |of: Confinement| of.hidden, vec!["/data".into()]),
+            line(1164, |of: Confinement| of.temporary_folder, Some("/tmp/7".into())),
+        ],
+    );
     golden.bytes(
         "FieldsOfImagesAndGoodSpecs",
         &[

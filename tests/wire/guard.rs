@@ -155,6 +155,9 @@ fn confinement() -> Confinement {
         work: "/data/work".into(),
         own_folder: "shop/web".into(),
         worker_socket: Some("/data/worker.sock".into()),
+        // `deploys.rs` has the samples of these added fields, which an old guard skips.
+        hidden: Vec::new(),
+        temporary_folder: None,
     }
 }
 

@@ -17,7 +17,7 @@ use crate::spec_input::{
 };
 use crate::values::LeftoverFlags;
 use crate::waiting::{WaitFlags, WaitProgress, described};
-use crate::{advice, differences, left_data, stderr, waiting};
+use crate::{advice, confinement, differences, left_data, stderr, waiting};
 
 /// Creates or updates a tree from a spec file: starts, stops, adds and removes children to match it
 #[derive(Debug, Args)]
@@ -113,6 +113,7 @@ impl ApplyCommand {
         differences::show(&changed.differences, &same)?;
         next_times.show(connection).await?;
         warn_about_labels(connection, &spec).await;
+        confinement::warn(connection, &spec, &changed.differences).await;
         let is_new = |path: &Path| {
             changed
                 .differences

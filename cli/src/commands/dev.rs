@@ -44,6 +44,9 @@ pub struct DevCommand {
     /// How many of them vote: 1, 3 or 5
     #[arg(long, value_name = "N", value_parser = voters)]
     voters: Option<u8>,
+    /// Confine children as real nodes do; without it, only those with confine = true are confined
+    #[arg(long)]
+    confine: bool,
     #[command(flatten)]
     folder: Folder,
 }
@@ -92,6 +95,7 @@ impl DevCommand {
                 run::run(
                     &std::path::absolute(folder).map_err(Failure::failed)?,
                     wanted,
+                    self.confine,
                     &name,
                     &environment,
                 )

@@ -18,7 +18,7 @@ use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::output::OutputFormat;
 use crate::spec_input::{PullFlag, SpecInput, explain_old_nodes, fit_to_rules, keep_sizes, warn_about_labels};
-use crate::{differences, left_data, output};
+use crate::{confinement, differences, left_data, output};
 
 /// If the cluster needs longer to send the old files, the changed ones are not named.
 const FILES_LIMIT: Duration = Duration::from_secs(20);
@@ -120,6 +120,7 @@ pub async fn show_differences(
     }
     left_data::warn(&read.value);
     warn_about_labels(connection, &spec).await;
+    confinement::warn(connection, &spec, &read.value).await;
     reading.judge(&unconfirmed.unwrap_or(read.view)).map(|()| differs)
 }
 

@@ -7,7 +7,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::logs::LogRequest;
 use pando_protocol::message::{Changed, Freshness, Item, LogLine};
 use pando_protocol::safe_text;
-use pando_protocol::spec::{Pool, ProcessSpec, Work};
+use pando_protocol::spec::{Pool, ProcessSpec, Work, advice_on_denial};
 use pando_protocol::view::{Kind, State, Verdict};
 
 use super::look_briefly;
@@ -143,10 +143,12 @@ pub async fn describe_run(connection: &Connection, suspect: &Suspect) -> Vec<Str
         lines.extend(logged.into_iter().map(|line| line.line));
     }
     let headline = safe_text::one_line(headline);
+    let denial = denial(connection, suspect, &lines).await;
+    let denial = denial.map(|advice| format!("hint: {path}: {advice}"));
     if lines.is_empty() {
-        return vec![format!(
-            "{headline}; no output of that run was found, and `pando events {path}` shows what happened"
-        )];
+        let note =
+            format!("{headline}; no output of that run was found, and `pando events {path}` shows what happened");
+        return std::iter::once(note).chain(denial).collect();
     }
     let mut quotation = format!("{headline}; its last lines of {stream}:");
     for line in &lines[lines.len().saturating_sub(MAX_STDERR_LINES)..] {
@@ -159,7 +161,18 @@ pub async fn describe_run(connection: &Connection, suspect: &Suspect) -> Vec<Str
     let cure = usual_cure(connection, path, &quotation).await;
     let mut notes = vec![quotation, format!("`pando logs {path}` shows more")];
     notes.extend(cure.map(|cure| format!("hint: {cure}")));
+    notes.extend(denial);
     notes
+}
+
+/// Names the key `confine` if the run was confined, and its cause or its output shows that it lacked a permission.
+async fn denial(connection: &Connection, suspect: &Suspect, lines: &[String]) -> Option<&'static str> {
+    let mut texts = std::iter::once(&suspect.headline).chain(lines);
+    let advice = texts.find_map(|text| advice_on_denial(text))?;
+    let process = process_at(connection, &suspect.path).await?;
+    let nodes = look_briefly(connection.nodes(Freshness::Stale)).await?.value;
+    let node = nodes.iter().find(|node| Some(&node.name) == suspect.node.as_ref())?;
+    node.enforces.as_ref()?.confines(&process).then_some(advice)
 }
 
 /// The cure for an error of a program that runs on its author's machine, but not on a node.

@@ -82,6 +82,7 @@ impl Cgroups {
             open_files,
             user,
             images,
+            confine: false,
         };
         Self {
             runs: runs.ok(),
@@ -89,6 +90,7 @@ impl Cgroups {
                 abilities,
                 cgroup_problem,
                 architecture: Some(own_architecture().into()),
+                confinement: None,
             }),
         }
     }

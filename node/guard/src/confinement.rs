@@ -1,4 +1,4 @@
-//! Prepares the user, the limits and the secrets of a process that is about to start.
+//! Prepares the user, the limits, the secrets and the hidden paths of a process that is about to start.
 //!
 //! The reaper prepares these settings. A user database or a disk that hangs therefore delays only this run, and no
 //! secret passes through the node.
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{fchown, lchown};
 use std::path::{Path, PathBuf};
@@ -23,6 +23,7 @@ use rustix::io::Errno;
 use rustix::process::{Gid, Resource, Rlimit, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
+use super::hiding::HidingRules;
 use super::messages::{Confinement, StartOrder};
 use super::ownership;
 use super::sys::accounts;
@@ -38,6 +39,7 @@ pub struct PreparedConfinement {
     own_folder: Option<(OwnedFd, PathBuf)>,
     umask: Option<u16>,
     open_files: Option<u32>,
+    hiding: Option<HidingRules>,
 }
 
 #[derive(Debug)]
@@ -84,6 +86,10 @@ impl PreparedConfinement {
             prepared.own_folder = Some(folder.map_err(|error| format!("cannot give its folder to its user: {error}"))?);
             prepared.account = Some(account);
         }
+        if !order.confinement.hidden.is_empty() {
+            let rules = hiding_rules(order).map_err(|error| format!("cannot confine it: {error}"))?;
+            prepared.hiding = Some(rules);
+        }
         match cgroup.as_ref().map(|cgroup| cgroup.create(*limits)) {
             Some(Ok(entrance)) => prepared.cgroup = Some(entrance),
             _ if !limits.need_cgroup() => {}
@@ -91,6 +97,11 @@ impl PreparedConfinement {
             None => return Err("this node has no cgroup with which to enforce its limits".into()),
         }
         Ok(prepared)
+    }
+
+    /// Hides the paths of Pando and of other children from this process, if it is confined.
+    pub fn hide_paths(&self) -> io::Result<()> {
+        self.hiding.as_ref().map_or(Ok(()), HidingRules::apply)
     }
 
     /// Applies the limits to this process.
@@ -183,7 +194,7 @@ impl RunAccount {
         })
     }
 
-    /// Makes this user the owner of the run's folder, pipes and worker socket. Returns the child's folder.
+    /// Makes this user the owner of the run's folders, pipes and worker socket. Returns the child's folder.
     fn take_over(&self, order: &StartOrder, output: &[OwnedFd]) -> io::Result<(OwnedFd, PathBuf)> {
         let Confinement {
             work,
@@ -200,6 +211,9 @@ impl RunAccount {
         if order.run.probe == 0 {
             ownership::hide_all_but(work)?;
             ownership::give(&folder, self.uid, self.gid)?;
+            if let Some(temporary) = open_temporary_folder(&order.confinement) {
+                ownership::give_without_content(&temporary, self.uid, self.gid)?;
+            }
             worker_socket
                 .iter()
                 .map(|socket| Path::new(OsStr::from_bytes(socket)))
@@ -208,6 +222,25 @@ impl RunAccount {
         }
         Ok((folder, work.join(own_folder)))
     }
+}
+
+/// Builds the rules that hide all but the run's own folders.
+fn hiding_rules(order: &StartOrder) -> io::Result<HidingRules> {
+    let confinement = order.confinement.as_ref();
+    let work = Path::new(OsStr::from_bytes(&confinement.work));
+    // A child that works elsewhere must also start if a full or frozen disk has left it without a folder.
+    let has_own_folder = order.make_folder || work.join(&confinement.own_folder).is_dir();
+    // This follows no link, because an earlier child at a path above could have planted one.
+    let own = has_own_folder.then(|| ownership::open_own_folder(work, &confinement.own_folder));
+    let folders = Vec::from_iter(own.transpose()?.into_iter().chain(open_temporary_folder(confinement)));
+    let hidden = Vec::from_iter(confinement.hidden.iter().map(|path| OsStr::from_bytes(path).into()));
+    HidingRules::build(&hidden, &Vec::from_iter(folders.iter().map(AsFd::as_fd)))
+}
+
+/// A check must also start if something has deleted the temporary folder of its run.
+fn open_temporary_folder(confinement: &Confinement) -> Option<OwnedFd> {
+    let path = OsStr::from_bytes(confinement.temporary_folder.as_ref()?);
+    rustix::fs::open(path, ownership::FOLDER, Mode::empty()).ok()
 }
 
 /// Adds the variables from the files of the spec key `env_file`. They override values that are only inherited from the

@@ -80,6 +80,7 @@ enum ExecStep {
     Interpreter = 4,
     Limits = 5,
     User = 6,
+    Hiding = 7,
 }
 
 impl PreparedProgram {
@@ -149,6 +150,10 @@ impl PreparedProgram {
         // Mark the inherited descriptors as close-on-exec before the child's resource limits apply. On older kernels
         // that requires opening a folder in `/proc`, which could fail under a low `open_files` limit.
         sys::close_descriptors_on_exec();
+        // This needs a free descriptor too.
+        if let Err(error) = self.confinement.hide_paths() {
+            return (ExecStep::Hiding, error);
+        }
         if let Err(error) = self.confinement.apply_limits() {
             return (ExecStep::Limits, error);
         }
@@ -234,6 +239,8 @@ impl PreparedProgram {
             format!("cannot prepare the process of {name}: {error}")
         } else if *step == ExecStep::Limits as u8 {
             format!("cannot apply the limits of {name}: {error}")
+        } else if *step == ExecStep::Hiding as u8 {
+            format!("cannot confine {name}: {error}")
         } else if *step == ExecStep::User as u8 {
             format!("cannot change the user or group of {name}: {error}")
         } else if *step == ExecStep::Interpreter as u8 {

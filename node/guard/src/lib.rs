@@ -45,6 +45,7 @@ pub mod container;
 mod descendants;
 mod driver;
 mod exec;
+pub mod hiding;
 pub mod journal;
 pub mod launcher;
 mod lock;

@@ -105,6 +105,18 @@ pub(super) fn mark_this_process(limit: u64) {
     );
 }
 
+/// Gives this process a hard `RLIMIT_LOCKS`, by which [`pando_protocol::confined_peers`] recognizes it. Only root can
+/// lift that limit again. It lies above every value of [`limit_of`].
+pub(super) fn mark_as_confined() -> io::Result<()> {
+    let limit = rustix::process::getrlimit(Resource::Locks);
+    let maximum = limit.maximum.unwrap_or(1 << 63);
+    let limit = Rlimit {
+        current: limit.current.or(Some(maximum)),
+        maximum: Some(maximum),
+    };
+    Ok(rustix::process::setrlimit(Resource::Locks, limit)?)
+}
+
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "a test may block")]
 mod tests {

@@ -5,12 +5,14 @@
 //!   node ◄─ FromGuard ── guard ◄─ FromReaper ── reaper
 //! ```
 //!
-//! The guard outlives an upgrade in place. So any change to these messages needs a new `HANDOVER_VERSION`.
+//! The guard outlives an upgrade in place. An old one skips an added field, and any other change to these messages
+//! needs a new `HANDOVER_VERSION`.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use pando_protocol::added;
 use pando_protocol::cause::ReachedLimit;
 use pando_protocol::ids::{Incarnation, NodeName, SessionId};
 use pando_protocol::spec::{OnDisconnect, ProcessSpec, ResourceLimits, RunAs, Signal};
@@ -268,6 +270,13 @@ pub struct Confinement {
     /// A child with `stop_group = false` and no socket has its own folder here. So the guard of release 0.8, which keeps
     /// running after a handover, obeys that key too. It gives the path to the child's user, who owns it already.
     pub worker_socket: Option<Vec<u8>>,
+    /// The paths that are hidden from the run, except for its own two folders. If there is none, the run is not
+    /// confined. The guards of releases 0.8 and 0.9 ignore this field, so the node must not rely on it there.
+    #[serde(default, with = "added::HiddenFromRun")]
+    pub hidden: Vec<Vec<u8>>,
+    /// The temporary folder of the run, which the node has made. The reaper gives it to the child's user.
+    #[serde(default, with = "added::RunTemporaryFolder")]
+    pub temporary_folder: Option<Vec<u8>>,
 }
 
 /// A message from the guard to its node.

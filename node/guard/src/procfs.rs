@@ -9,7 +9,7 @@ use std::{fs, io};
 use rustix::process::Pid;
 
 pub use self::memberships::Membership;
-pub use self::mounts::{ensure_no_mount_in, lists_mount_in, mounts_below};
+pub use self::mounts::{ensure_no_mount_in, lists_mount_in, mounts_below, other_mounts_of};
 
 /// The fields of `/proc/PID/stat` that Pando uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,6 +98,21 @@ pub fn status(pid: Pid, key: &str) -> Option<String> {
         .lines()
         .find_map(|line| line.strip_prefix(key)?.split_whitespace().next())
         .map(String::from)
+}
+
+/// Whether the process is one of `tops` or a descendant. Returns `None` if the process or one of its ancestors is gone.
+pub fn descends_from(mut pid: Pid, tops: &[Pid]) -> Option<bool> {
+    const MAX_ANCESTORS: usize = 64;
+    for _ in 0..MAX_ANCESTORS {
+        if tops.contains(&pid) {
+            return Some(true);
+        }
+        let Some(parent) = Stat::of(pid).ok()??.parent else {
+            break;
+        };
+        pid = parent;
+    }
+    Some(false)
 }
 
 /// Whether a process has called exec since its fork. The kernel still knows that when the process is a zombie.

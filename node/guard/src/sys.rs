@@ -54,6 +54,21 @@ pub(crate) fn unshare_pids() -> io::Result<()> {
     }
 }
 
+/// The version of Landlock that the kernel offers.
+pub(crate) fn landlock_version() -> io::Result<u32> {
+    const LANDLOCK_CREATE_RULESET_VERSION: libc::c_uint = 1;
+    // SAFETY: with this flag, the call needs a null pointer and touches no memory.
+    let version = unsafe {
+        libc::syscall(
+            libc::SYS_landlock_create_ruleset,
+            std::ptr::null::<libc::c_void>(),
+            0_usize,
+            LANDLOCK_CREATE_RULESET_VERSION,
+        )
+    };
+    u32::try_from(version).map_err(|_| io::Error::last_os_error())
+}
+
 /// The descriptor that [`pass_through_exec`] passes to the next program.
 const PASSED_DESCRIPTOR: RawFd = 3;
 

@@ -9,6 +9,7 @@
 //! an event. `RunRules` decides the steps of each run.
 
 mod board;
+mod confining;
 mod driver;
 mod environment;
 mod guard_link;
@@ -23,6 +24,7 @@ mod oom;
 mod outside_folders;
 mod ports;
 mod preparing;
+mod private_folders;
 mod probe;
 mod proxy_header;
 mod ready;
@@ -50,6 +52,7 @@ use pando_protocol::ids::NodeName;
 use tokio::sync::{mpsc, oneshot};
 
 pub use self::board::{RunBoard, RunFigures};
+pub use self::confining::Confining;
 pub use self::driver::{FreezeReply, FrozenChildren, SavedChildren};
 pub use self::machine::{GuardProcess, Machine, SavedGuard, StartedRun, ThisMachine, Victims};
 pub use self::notify::{MAX_EXTENSION, Notices};
@@ -100,6 +103,8 @@ pub struct ChildOptions {
     pub log_file_bytes: u64,
     /// The cgroups for the runs. By default there are none.
     pub cgroups: Cgroups,
+    /// How the node confines its children. By default it hides nothing.
+    pub confining: Arc<Confining>,
     /// The shared list from which the rest of the node reads the status of the runs.
     pub board: RunBoard,
     /// The name of the socket through which children send messages. By default there is none.
@@ -128,6 +133,7 @@ impl ChildOptions {
             program: pando_node_host::builds::own_path()?,
             voters: Vec::new(),
             cgroups: Cgroups::default(),
+            confining: Arc::default(),
             board: RunBoard::default(),
             obituary_limit: OBITUARY_LIMIT,
             log_file_bytes: crate::logs::LOG_FILE_BYTES,

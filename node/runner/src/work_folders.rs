@@ -10,7 +10,7 @@ use pando_node_guard::container::changes_folder;
 use pando_node_guard::procfs::mounts_below;
 use pando_protocol::ids::{Incarnation, Path};
 
-use crate::own_folder::OF_RUNS;
+use crate::own_folder::{OF_RUNS, temporary_name};
 
 /// The folder of the member at `path`.
 pub fn folder_of(data: &FilePath, path: &Path) -> PathBuf {
@@ -18,8 +18,13 @@ pub fn folder_of(data: &FilePath, path: &Path) -> PathBuf {
 }
 
 /// The temporary folders that a run may have.
-pub fn folders_of_run(data: &FilePath, run: Incarnation) -> [PathBuf; 2] {
-    [format!("{OF_RUNS}/{}", run.0), changes_folder(run.0)].map(|name| data.join("work").join(name))
+pub fn folders_of_run(data: &FilePath, run: Incarnation) -> [PathBuf; 3] {
+    [
+        format!("{OF_RUNS}/{}", run.0),
+        changes_folder(run.0),
+        temporary_name(run),
+    ]
+    .map(|name| data.join("work").join(name))
 }
 
 /// The folders directly below that of `parent`, or below `work/`, whose names a member could have.

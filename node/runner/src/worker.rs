@@ -23,6 +23,7 @@ use pando_node_telemetry::traces::Handling;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::mail::{Hand, Settlement, Word};
 use pando_protocol::worker::{Lines, MAX_LINE};
+use rustix::process::Pid;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
@@ -45,6 +46,7 @@ const DRAIN_LIMIT: Duration = Duration::from_millis(100);
 
 enum WorkerOrder {
     Limits(WorkerLimits),
+    RunsBelow(Pid),
     Begun,
     Deliver(Vec<Hand>),
     Cancel(Arc<[u64]>),
@@ -112,6 +114,11 @@ impl WorkerHandle {
     /// Applies the limits of a changed spec.
     pub fn change(&self, limits: WorkerLimits) {
         self.order(WorkerOrder::Limits(limits));
+    }
+
+    /// Names the reaper of the run. Of all confined processes, only those below it may connect.
+    pub fn runs_below(&self, reaper: Pid) {
+        self.order(WorkerOrder::RunsBelow(reaper));
     }
 
     /// Notes that the worker's process has started.
@@ -200,13 +207,17 @@ impl WorkerTask {
                 order = orders.recv() => Wakeup::Order(order),
                 Ok(()) = self.held_up.changed() => Wakeup::HeldUp,
                 () = until(self.state.deadline()) => Wakeup::Time,
-                connected = accepted(&self.connection) => Wakeup::Connected(connected),
-                () = ready(&self.connection, !self.state.is_held_up(), wants_write) => Wakeup::Ready,
+                event = socket_event(&mut self.connection, !self.state.is_held_up(), wants_write) => event,
             };
             match input {
                 Wakeup::Order(None) => return,
                 Wakeup::HeldUp => {}
                 Wakeup::Order(Some(WorkerOrder::Limits(limits))) => self.state.change(limits),
+                Wakeup::Order(Some(WorkerOrder::RunsBelow(reaper))) => {
+                    if let SocketState::Awaited(socket) = &mut self.connection {
+                        socket.set_reaper(reaper);
+                    }
+                }
                 Wakeup::Order(Some(WorkerOrder::Begun)) => self.state.begun(Instant::now()),
                 Wakeup::Order(Some(WorkerOrder::Deliver(mut deliveries))) => {
                     let node_checks = deliveries.extract_if(.., |hand| hand.is_probe());
@@ -372,11 +383,13 @@ impl WorkerTask {
     }
 }
 
-async fn accepted(connection: &SocketState) -> io::Result<UnixStream> {
-    match connection {
-        SocketState::Awaited(socket) => socket.accept().await,
-        SocketState::Open(_) | SocketState::Closed => std::future::pending().await,
+/// Waits until the worker connects, or until its connection is [`ready`].
+async fn socket_event(connection: &mut SocketState, wants_read: bool, wants_write: bool) -> Wakeup {
+    if let SocketState::Awaited(socket) = connection {
+        return Wakeup::Connected(socket.accept().await);
     }
+    ready(connection, wants_read, wants_write).await;
+    Wakeup::Ready
 }
 
 /// Waits until the socket is readable (if `wants_read`) or writable (if `wants_write`). Never returns if neither is

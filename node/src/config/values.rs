@@ -1,10 +1,11 @@
 //! Parses the values of single flags. Each parser ignores blanks around a value.
 
 use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use pando_node_frontends::switch::switch;
+use pando_node_guard::sys::accounts;
 use pando_protocol::ids::{BadName, NodeName};
 use pando_protocol::input;
 use pando_protocol::spec::Label;
@@ -26,6 +27,38 @@ pub fn name(text: &str) -> Result<NodeName, String> {
 
 pub fn folder() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().try_map(input::folder)
+}
+
+/// A missing folder is refused, because a typo would leave the intended one readable.
+#[expect(clippy::disallowed_methods, reason = "before a node starts")]
+pub fn hidden_folders(text: &str) -> Result<CommaList<PathBuf>, String> {
+    let one = |text: &str| {
+        let folder = input::folder(text.into())?
+            .canonicalize()
+            .map_err(|error| format!("{text:?} cannot be hidden ({error}): create that folder, or correct its name"))?;
+        if !crate::confinement::can_hide(&folder) {
+            return Err(format!(
+                "{text:?} cannot be hidden, because children need /etc, and Pando hides nothing in it: keep secrets in a \
+                 folder such as /var/lib/pando/secrets"
+            ));
+        }
+        Ok(folder)
+    };
+    // The name of one folder may contain a comma.
+    if Path::new(text).is_dir() {
+        return Ok(vec![one(text)?]);
+    }
+    list(text, one)
+}
+
+pub fn child_user(text: &str) -> Result<String, String> {
+    let name = text.trim();
+    if accounts::user(name).is_none() && !name.parse().is_ok_and(|id: u32| id < u32::MAX) {
+        return Err(format!(
+            "there is no user {name:?} on this machine: create it, or use a number"
+        ));
+    }
+    Ok(name.into())
 }
 
 pub fn voters(text: &str) -> Result<CommaList<(NodeName, String)>, String> {

@@ -58,6 +58,7 @@ impl StartedNode {
             traces,
             upgrade,
             stop,
+            confining,
             ..
         } = resources;
         let RunnerParts {
@@ -90,6 +91,7 @@ impl StartedNode {
                     children,
                     routes,
                     sockets,
+                    guard_confines: !confining.has_old_guard,
                 });
             }
             Ok((None, requested_at)) => {

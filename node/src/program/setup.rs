@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -22,6 +22,9 @@ use crate::config::{Arguments, environment};
 const SERVICE: &str = "pando-node";
 /// The user of the service, as the packages create it.
 const USER: &str = "pando";
+const SETTINGS_FOLDER: &str = "/etc/pando";
+/// The key lies here, because a node can hide nothing in `/etc` from its children.
+const HIDDEN_IDENTITY: &str = "/var/lib/pando/identity";
 const ADVERTISE: &str = "PANDO_NODE_ADVERTISE";
 const LISTEN: &str = "PANDO_NODE_LISTEN";
 const LABELS: &str = "PANDO_NODE_LABELS";
@@ -33,7 +36,7 @@ pub struct SetupArguments {
     /// The file for this node, such as n1.node
     file: PathBuf,
     /// Folder that gets node.env and the folder identity
-    #[arg(long, value_name = "DIR", default_value = "/etc/pando")]
+    #[arg(long, value_name = "DIR", default_value = SETTINGS_FOLDER)]
     into: PathBuf,
     /// Only write the files, for a machine without systemd
     #[arg(long)]
@@ -49,7 +52,13 @@ impl SetupArguments {
         let identity = Identity::from_files(&files).with_context(unusable)?;
         let folder = self.into.join("identity");
         let settings_file = self.into.join("node.env");
-        ensure_no_other_node(&folder, &node, identity.own())?;
+        let needs_link = self.into == Path::new(SETTINGS_FOLDER) && !folder.exists();
+        let existing = if needs_link {
+            Path::new(HIDDEN_IDENTITY)
+        } else {
+            &folder
+        };
+        ensure_no_other_node(existing, &node, identity.own())?;
         let before = read_if_there(&settings_file)?;
         let old_text = before.as_deref().unwrap_or_default();
         let old = Vec::from_iter(old_text.lines().filter_map(setting));
@@ -59,6 +68,9 @@ impl SetupArguments {
         check(&node, &settings).with_context(unusable)?;
         let store = || -> io::Result<()> {
             fs::create_dir_all(&self.into)?;
+            if needs_link {
+                link_to_hidden_identity(&folder)?;
+            }
             write_identity(&folder, &node)?;
             FileReplacement::of(&settings_file)
                 .keeping_access(0o644)
@@ -214,6 +226,21 @@ fn check(node: &NodeFile, settings: &str) -> Result<()> {
     let reason = reason_in_node_error(stderr.lines().next().unwrap_or_default());
     ensure!(checked.status.success(), "{reason}");
     Ok(())
+}
+
+/// Makes the folder for the key unless it exists, and a link to it. The folder gets the owner of the one above it.
+fn link_to_hidden_identity(link: &Path) -> io::Result<()> {
+    let folder = Path::new(HIDDEN_IDENTITY);
+    if !folder.exists() {
+        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        let owner = fs::metadata(folder.join(".."))?;
+        chown(folder, Some(owner.uid()), Some(owner.gid()))?;
+    }
+    if link.is_symlink() {
+        Ok(())
+    } else {
+        symlink(folder, link)
+    }
 }
 
 /// The files get the owner of their folder.

@@ -1,6 +1,7 @@
 //! Provides read-only views of the state for users, such as the rows of `pando tree` and the text of `pando explain`.
 
 mod avoided;
+mod confinement;
 mod deploys;
 mod events;
 pub(crate) mod explain;

@@ -16,8 +16,8 @@ use crate::types::package::Mount;
 use crate::types::signal::Signal;
 use crate::types::spec::on_demand::MAX_SPAWNED;
 use crate::types::spec::{
-    Attempts, AutoShutdown, Backoff, CheckHeaders, CheckOptions, ChildSpec, Command, ExitAction, Intensity, IpNetwork,
-    MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER, MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed,
+    Attempts, AutoShutdown, Backoff, CheckHeaders, CheckOptions, ChildSpec, Command, Confine, ExitAction, Intensity,
+    IpNetwork, MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER, MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed,
     NetworkCheck, Otherwise, Place, ProcessSpec, ProxyProtocol, Recover, RecoverPace, ResourceLimits, Restart, RunAs,
     ScheduleSpec, ServiceSpec, Strategy, UpdatePolicy, WhenSpent,
 };
@@ -170,6 +170,7 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     ),
     (ALL, key!("user" => run_as.user = account())),
     (ALL, key!("group" => run_as.group = account())),
+    (ALL, key!("confine" => confine = confine())),
     (PROCESSES, key!("umask" => process.umask = umask())),
     (PROCESSES, key!("place" => process.place = place())),
     (PROCESSES, key!("on_exit" => process.on_exit = exit_rules())),
@@ -449,6 +450,8 @@ pub(super) struct MemberKeys {
     pub limits: ResourceLimits,
     pub checks: CheckOptions,
     pub run_as: RunAs,
+    /// The value of `confine` that the member has or inherits.
+    pub confine: Option<Confine>,
     pub count: Option<u32>,
     pub max_children: Option<u32>,
     pub job: JobKeys,
@@ -481,6 +484,7 @@ impl Default for MemberKeys {
             limits: ResourceLimits::default(),
             checks: CheckOptions::default(),
             run_as: RunAs::default(),
+            confine: None,
             count: None,
             max_children: None,
             job: JobKeys::default(),

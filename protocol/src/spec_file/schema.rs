@@ -72,6 +72,7 @@ impl SpecSchemas {
             "command" | "arguments" | "labels" | "parameters" => list(text),
             "codes" => list(integer),
             "count" => either([integer, words(&["every_node"])]),
+            "confine" => either([boolean, words(&["if_possible"])]),
             "extra" => either([integer, boolean]),
             "pieces" => list(text),
             "variables" => map(either([

@@ -149,7 +149,7 @@ impl<'t> SpecReader<'t> {
 
     /// Parses a string such as `"${var.workers}"` as a number or boolean, after substitution. Returns `None` for a
     /// string that had no variable.
-    fn variable<T: std::str::FromStr>(&self, element: &Element) -> Option<T> {
+    pub fn variable<T: std::str::FromStr>(&self, element: &Element) -> Option<T> {
         let ElementValue::Text(text) = &element.value else {
             return None;
         };

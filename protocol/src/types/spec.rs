@@ -21,6 +21,7 @@ use crate::types::package::{Image, Package};
 mod budget;
 mod check;
 mod clients;
+mod confine;
 mod cycles;
 mod disconnect;
 mod exec;
@@ -43,6 +44,7 @@ pub use check::SpecMistake;
 #[cfg(all(feature = "json", feature = "spec-files"))]
 pub(crate) use check::Written;
 pub use clients::{IpNetwork, MAX_NETWORKS, ProxyProtocol};
+pub use confine::{CHANGED_HOME, Confine, NodeConfinement, OWN_HOME, advice_on_denial};
 pub use cycles::find_cycle;
 pub use disconnect::{MIN_STOP_AFTER, OnDisconnect};
 pub use exec::ExecTarget;
@@ -324,6 +326,9 @@ pub struct ProcessSpec {
     /// Whether the main process gets the stop signal without its group, as `stop_group = false` requests.
     #[serde(default, with = "added::StopGroupKey")]
     pub stops_only_main: bool,
+    /// Whether the node hides the files of Pando and of other children from the process.
+    #[serde(default, with = "added::ConfineKey")]
+    pub confine: Confine,
 }
 
 /// A program and its arguments.
@@ -622,6 +627,7 @@ impl ProcessSpec {
             expand_env: false,
             has_new_archives: false,
             stops_only_main: false,
+            confine: Confine::Never,
             exec: None,
         }
     }

@@ -25,6 +25,9 @@ use super::wire::write as write_line;
 pub const SOCKET_VARIABLE: &str = "PANDO_NODE_SOCKET";
 /// The variable that `pando dev` sets for its nodes, which pass it on to their children.
 pub const DEV_VARIABLE: &str = "PANDO_DEV";
+/// The variable with which `pando dev --confine` tells its nodes to confine children as real nodes do.
+#[doc(hidden)]
+pub const DEV_CONFINES_VARIABLE: &str = "PANDO_DEV_CONFINE";
 /// The environment variable with the secret by which a child proves to its node which run it is.
 pub const SECRET_VARIABLE: &str = "PANDO_NODE_SECRET";
 /// The most bytes in a JSON line, including the newline. The largest payload fits even if JSON escapes every byte of

@@ -57,12 +57,15 @@ fn gaps(file: &Path) -> Vec<f64> {
         .collect()
 }
 
-/// A cluster with one child.
+/// A cluster with one confined child.
 pub async fn run() -> Measured {
     let cluster = super::cluster().await;
-    let file = cluster.folder().join("stamps");
+    // The child is confined, so it can create no file directly in a folder above its node's data.
+    let output = cluster.folder().join("output");
+    fs::create_dir(&output).expect("a folder");
+    let file = output.join("stamps");
     let spec = format!(
-        "name = \"t\"\n[[children]]\nid = \"a\"\ncommand = [{:?}, {:?}, \"{LIVES}\"]\nintensity = \"unlimited\"\n\
+        "edition = 4\nname = \"t\"\n[[children]]\nid = \"a\"\ncommand = [{:?}, {:?}, \"{LIVES}\"]\nintensity = \"unlimited\"\n\
          backoff = {{ base = \"{BACKOFF:?}\", cap = \"{BACKOFF:?}\", jitter = 0 }}\n",
         programs::helper("stamp").display().to_string(),
         file.display().to_string()

@@ -37,6 +37,7 @@ pub fn batches() -> Vec<Batch> {
                     abilities: Default::default(),
                     cgroup_problem: Some("none".into()),
                     architecture: None,
+                    confinement: None,
                 }
                 .into(),
             ),

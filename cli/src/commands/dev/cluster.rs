@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::layout::{self, DevLayout, NodePlan, RequestedSize};
 use super::ports::{self, PortClaims};
-use super::process::{DevNodeProcess, RecordedProcess};
+use super::process::{DevNodeProcess, NodeProgram, RecordedProcess};
 use super::{orphans, process};
 use crate::commands::certs;
 use crate::exit::Failure;
@@ -30,7 +30,7 @@ pub struct DevCluster {
     pub folder: PathBuf,
     /// What it consists of.
     pub layout: DevLayout,
-    program: PathBuf,
+    program: NodeProgram,
     running: BTreeMap<NodeName, DevNodeProcess>,
     exits: JoinSet<(NodeName, std::io::Result<ExitStatus>)>,
     /// This comes before the lock, so that the next `pando dev` in this folder finds the claims released.
@@ -51,7 +51,7 @@ pub struct Ended {
 
 impl DevCluster {
     /// Prepares a folder for nodes of this program: its lock, its layout, its certificates. Nothing is started yet.
-    pub fn prepare(folder: &Path, wanted: RequestedSize, program: PathBuf) -> Result<Self, Failure> {
+    pub fn prepare(folder: &Path, wanted: RequestedSize, program: NodeProgram) -> Result<Self, Failure> {
         let lock = lock(folder)?;
         let mut claims = PortClaims::default();
         let layout = DevLayout::open(folder, wanted, &mut claims)?;
@@ -286,8 +286,12 @@ mod tests {
             nodes: Some(2),
             voters: None,
         };
-        let mut cluster = DevCluster::prepare(&data, wanted, program(folder.path())).unwrap();
-        let second = DevCluster::prepare(&data, wanted, program(folder.path()));
+        let program = || NodeProgram {
+            path: program(folder.path()),
+            confines: false,
+        };
+        let mut cluster = DevCluster::prepare(&data, wanted, program()).unwrap();
+        let second = DevCluster::prepare(&data, wanted, program());
         assert_eq!(second.err().unwrap().code, Some(crate::exit::Code::Refused));
         cluster.start_all().unwrap();
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use anyhow::{Context as _, anyhow};
+use pando_protocol::confined_peers::may_be_confined;
 use pando_protocol::ids::NodeName;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -59,14 +60,15 @@ impl Listener {
         Ok(Self { socket, file })
     }
 
-    /// The next one who asks something. Cancel-safe.
+    /// Waits for the next client that is no confined child. This is cancel-safe.
     pub async fn accept(&self) -> UnixStream {
         loop {
-            if let Ok((stream, _)) = self.socket.accept().await {
-                return stream;
+            match self.socket.accept().await {
+                Ok((stream, _)) if may_be_confined(&stream) => {}
+                Ok((stream, _)) => return stream,
+                // Out of descriptors or memory: a moment later there may be some.
+                Err(_) => tokio::time::sleep(LIMIT).await,
             }
-            // Out of descriptors or memory: a moment later there may be some.
-            tokio::time::sleep(LIMIT).await;
         }
     }
 }

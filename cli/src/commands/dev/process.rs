@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
 use anyhow::{Context as _, anyhow};
-use pando_protocol::child::DEV_VARIABLE;
+use pando_protocol::child::{DEV_CONFINES_VARIABLE, DEV_VARIABLE};
 use pando_protocol::ids::NodeName;
 use pando_protocol::spec::Signal;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -19,6 +19,15 @@ use tokio::process::{Child, ChildStdin, Command};
 
 use super::layout::{self, DevLayout, NodePlan};
 use crate::context::replace_file;
+
+/// The program of the nodes, and how it runs.
+#[derive(Debug)]
+pub struct NodeProgram {
+    /// The path of `pando-node`.
+    pub path: PathBuf,
+    /// Whether the nodes confine children as real nodes do.
+    pub confines: bool,
+}
 
 /// A node process that runs.
 #[derive(Debug)]
@@ -35,7 +44,12 @@ pub struct DevNodeProcess {
 
 impl DevNodeProcess {
     /// Starts a node, and gives its [`Child`] to be waited for.
-    pub fn start(program: &Path, folder: &Path, layout: &DevLayout, node: &NodePlan) -> anyhow::Result<(Self, Child)> {
+    pub fn start(
+        program: &NodeProgram,
+        folder: &Path,
+        layout: &DevLayout,
+        node: &NodePlan,
+    ) -> anyhow::Result<(Self, Child)> {
         let data = layout::node_folder(folder, &node.name).join("data");
         fs::DirBuilder::new()
             .recursive(true)
@@ -50,14 +64,19 @@ impl DevNodeProcess {
             .metadata()
             .with_context(|| format!("cannot read {}", log_file.display()))?
             .len();
-        let mut command = Command::new(program);
+        let mut command = Command::new(&program.path);
         command.args(arguments(folder, layout, node));
-        command.env(DEV_VARIABLE, "1");
+        // The flag would replace the user's own list.
+        if let Some(folders) = std::env::var_os("PANDO_NODE_HIDE") {
+            command.arg("--hide").arg(folders);
+        }
+        command.env(DEV_VARIABLE, "1").env_remove(DEV_CONFINES_VARIABLE);
+        command.envs(program.confines.then_some((DEV_CONFINES_VARIABLE, "1")));
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
         start_in_own_session(&mut command);
         let mut child = command
             .spawn()
-            .with_context(|| format!("cannot start {}", program.display()))?;
+            .with_context(|| format!("cannot start {}", program.path.display()))?;
         let pid = child
             .id()
             .ok_or_else(|| anyhow!("{} exited right after it was started", node.name))?;
@@ -114,6 +133,8 @@ fn arguments(folder: &Path, layout: &DevLayout, node: &NodePlan) -> Vec<String> 
         ("--slots", SLOTS.to_string()),
         ("--network", "lan".into()),
         ("--http", node.http_address()),
+        // The folder also holds the keys of the CA, of the admin and of the other nodes.
+        ("--hide", text(folder.into())),
     ] {
         arguments.extend([flag.to_owned(), value]);
     }
@@ -249,7 +270,7 @@ mod tests {
             .replace(&folder.path().display().to_string(), "DIR");
         let expected = format!(
             "run --name n2 --data DIR/n2/data --identity DIR/identities/n2 --listen {agent} --advertise {agent} \
-             --voters n1={voter} --label zone=b --slots 64 --network lan --http {http} --exit-with-stdin",
+             --voters n1={voter} --label zone=b --slots 64 --network lan --http {http} --hide DIR --exit-with-stdin",
             agent = agent.address(),
             voter = voter.address(),
             http = agent.http_address()

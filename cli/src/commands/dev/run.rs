@@ -15,6 +15,7 @@ use tokio::time::{Instant, interval, sleep};
 use super::cluster::{DevCluster, Ended, node_program};
 use super::control::{self, DevRequest, DevResponse, Listener};
 use super::layout::{self, DevLayout, NodePlan, RequestedSize};
+use super::process::NodeProgram;
 use super::walk;
 use crate::commands::certs;
 use crate::commands::dashboard::PageGateway;
@@ -28,11 +29,16 @@ use crate::{output, stderr};
 pub async fn run(
     folder: &Path,
     wanted: RequestedSize,
+    confines: bool,
     context_name: &str,
     environment: &Environment,
 ) -> Result<(), Failure> {
     let context_file = environment.context_file()?;
-    let mut cluster = DevCluster::prepare(folder, wanted, node_program()?)?;
+    let program = NodeProgram {
+        path: node_program()?,
+        confines,
+    };
+    let mut cluster = DevCluster::prepare(folder, wanted, program)?;
     let mut stop = StopSignals::listen().map_err(Failure::failed)?;
     let listener = Listener::bind(folder).map_err(Failure::failed)?;
     let context = context_of(&cluster)?;

@@ -15,6 +15,7 @@ pub fn render(rows: &[NodeRow], colour: bool) -> String {
         "OPEN FILES",
         "USER",
         "IMAGES",
+        "CONFINE",
         "WHY NOT",
     ]);
     let can = |can| {
@@ -29,6 +30,7 @@ pub fn render(rows: &[NodeRow], colour: bool) -> String {
             abilities,
             cgroup_problem,
             architecture: _,
+            confinement,
         } = row.enforces.as_deref().cloned().unwrap_or_default();
         let NodeAbilities {
             memory,
@@ -37,8 +39,9 @@ pub fn render(rows: &[NodeRow], colour: bool) -> String {
             open_files,
             user,
             images,
+            confine,
         } = abilities;
-        let why = match row.enforces {
+        let mut why = match row.enforces {
             None => vec!["it has not reported its limits: it or a voter may be too old"],
             Some(_) => {
                 let lacks = [
@@ -52,6 +55,19 @@ pub fn render(rows: &[NodeRow], colour: bool) -> String {
                     .collect()
             }
         };
+        let mut confines = can(confine);
+        match &confinement {
+            Some(node) => {
+                why.extend(node.problem.as_deref().or(node.exposed.as_deref()));
+                if confine && node.exposed.is_some() {
+                    confines = Cell::styled("partly", Style::Yellow);
+                } else if confine && node.only_if_required {
+                    confines = "if true".into();
+                }
+            }
+            None if row.enforces.is_some() => why.push("it or a voter is too old for confinement"),
+            None => {}
+        }
         let files = if open_files == 0 {
             can(false)
         } else {
@@ -65,6 +81,7 @@ pub fn render(rows: &[NodeRow], colour: bool) -> String {
             files,
             can(user),
             can(images),
+            confines,
             why.join("; ").into(),
         ]);
     }

@@ -19,7 +19,8 @@ use std::time::Duration;
 use imbl::OrdMap;
 use pando_node_host::transport::IncomingStream;
 use pando_protocol::added::{
-    ARCHITECTURES, FINISHING, KNOWN_SESSIONS, LIMITS_KNOWN, NODE_KNOWS, SERVICES, STORED_LEASES, SUSPECT_NODES,
+    ARCHITECTURES, CONFINEMENT_KNOWN, FINISHING, KNOWN_SESSIONS, LIMITS_KNOWN, NODE_KNOWS, SERVICES, STORED_LEASES,
+    SUSPECT_NODES,
 };
 use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::client::quic::Purpose;
@@ -425,6 +426,11 @@ impl SessionStream {
         let mut enforces = self.enforces.clone()?;
         if rules < ARCHITECTURES.since {
             Arc::make_mut(&mut enforces).architecture = None;
+        }
+        if rules < CONFINEMENT_KNOWN.since {
+            let older = Arc::make_mut(&mut enforces);
+            older.abilities.confine = false;
+            older.confinement = None;
         }
         Some(enforces)
     }

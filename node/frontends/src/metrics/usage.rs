@@ -56,6 +56,7 @@ pub(super) fn of_runs(registry: &mut Registry, runs: &[RunFigures], abilities: N
         processes,
         user,
         images,
+        confine,
         open_files: _,
     } = abilities;
     let enforces = Family::<[(&str, &str); 1], Gauge>::default();
@@ -65,6 +66,7 @@ pub(super) fn of_runs(registry: &mut Registry, runs: &[RunFigures], abilities: N
         ("processes", processes),
         ("user", user),
         ("image", images),
+        ("confine", confine),
     ] {
         enforces.get_or_create(&[("key", key)]).set(can.into());
     }

@@ -10,6 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
+use pando_protocol::confined_peers::may_be_confined;
 use pando_protocol::pauses::Pauses;
 use pando_protocol::service::UnservedAddress;
 use rustix::cmsg_space;
@@ -113,7 +114,7 @@ impl ServiceListener {
         let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
         let mut attached = SendAncillaryBuffer::new(&mut space);
         attached.push(SendAncillaryMessage::ScmRights(&sockets));
-        if is_same_user(&standby)
+        if may_be_node(&standby)
             && sendmsg(
                 &standby,
                 &[IoSlice::new(own.as_bytes())],
@@ -143,7 +144,7 @@ fn listen(address: SocketAddr, copy: Option<OwnedFd>) -> io::Result<TcpListener>
 
 /// A copy of the listening socket and a connection to its holder, if the holder is a node of this cluster.
 async fn stand_by(forwarder: &Forwarder, name: &str) -> Option<(OwnedFd, UnixStream)> {
-    let holder = UnixStream::connect(name).await.ok().filter(is_same_user)?;
+    let holder = UnixStream::connect(name).await.ok().filter(may_be_node)?;
     let receive = || {
         let mut address = [0; 512];
         let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
@@ -170,10 +171,10 @@ async fn stand_by(forwarder: &Forwarder, name: &str) -> Option<(OwnedFd, UnixStr
     Some((socket, holder))
 }
 
-/// An abstract socket has no permissions of its own.
-fn is_same_user(peer: &UnixStream) -> bool {
-    peer.peer_cred()
-        .is_ok_and(|peer| peer.uid() == rustix::process::geteuid().as_raw())
+/// An abstract socket has no permissions of its own, so this refuses other users and confined children.
+fn may_be_node(peer: &UnixStream) -> bool {
+    let own = rustix::process::geteuid().as_raw();
+    peer.peer_cred().is_ok_and(|peer| peer.uid() == own) && !may_be_confined(peer)
 }
 
 async fn until_closed(mut peer: UnixStream) {

@@ -39,6 +39,53 @@ pub fn mounts_below(folder: &Path) -> io::Result<Vec<PathBuf>> {
         .collect())
 }
 
+/// The other paths at which mounts show this path, or a part of it. `table` is the content of `/proc/self/mountinfo`.
+pub fn other_mounts_of(table: &[u8], path: &Path) -> Vec<PathBuf> {
+    let mounts = Vec::from_iter(table.split(|byte| *byte == b'\n').filter_map(Mount::parse));
+    // Of several mounts at one point, the last one is on top.
+    let above = mounts.iter().filter(|mount| path.starts_with(&mount.point));
+    let own = above.max_by_key(|mount| mount.point.components().count());
+    let own = own.and_then(|mount| Some((mount.device, moved(path, &mount.point, &mount.root)?)));
+    let below = mounts.iter().filter(|mount| mount.point.starts_with(path));
+    let mut found = Vec::new();
+    for (device, source) in own
+        .into_iter()
+        .chain(below.map(|mount| (mount.device, mount.root.clone())))
+    {
+        for mount in mounts.iter().filter(|mount| mount.device == device) {
+            let part = mount.root.starts_with(&source).then(|| mount.point.clone());
+            found.extend(moved(&source, &mount.root, &mount.point).or(part));
+        }
+    }
+    found.retain(|other| !other.starts_with(path));
+    found
+}
+
+/// One line of `/proc/self/mountinfo`.
+struct Mount<'t> {
+    device: &'t [u8],
+    /// The folder of the file system that the mount shows.
+    root: PathBuf,
+    point: PathBuf,
+}
+
+impl<'t> Mount<'t> {
+    fn parse(line: &'t [u8]) -> Option<Self> {
+        let mut fields = line.split(|byte| *byte == b' ').skip(2);
+        Some(Self {
+            device: fields.next()?,
+            root: unescaped(fields.next()?),
+            point: unescaped(fields.next()?),
+        })
+    }
+}
+
+/// Replaces the start of a path, if it has that start.
+fn moved(path: &Path, from: &Path, to: &Path) -> Option<PathBuf> {
+    let rest = path.strip_prefix(from).ok()?;
+    Some(to.components().chain(rest.components()).collect())
+}
+
 fn mount_points(table: &[u8]) -> impl Iterator<Item = PathBuf> {
     let lines = table.split(|byte| *byte == b'\n');
     lines
@@ -69,6 +116,20 @@ fn unescaped(mut text: &[u8]) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_other_mount_of_a_folder_or_of_its_parts_is_found() {
+        let table = b"1 0 8:1 / / rw\n2 1 8:2 / /mnt/big rw\n3 1 8:2 /pando /var/lib/pando rw\n\
+            4 1 8:3 / /mnt/fast rw\n5 3 8:3 /db /var/lib/pando/data/work/db rw\n\
+            6 1 8:2 /pando/data/logs /var/log/my\\040logs rw\n7 1 8:2 /other /srv rw\n";
+        let mut found = other_mounts_of(table, Path::new("/var/lib/pando/data"));
+        found.sort();
+        assert_eq!(
+            found,
+            ["/mnt/big/pando/data", "/mnt/fast/db", "/var/log/my logs"].map(Path::new)
+        );
+        assert!(other_mounts_of(table, Path::new("/root/key")).is_empty());
+    }
 
     #[test]
     fn a_mount_is_found_whatever_the_data_folder_is_called() {

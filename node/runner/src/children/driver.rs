@@ -18,7 +18,7 @@ use tokio::time::timeout;
 pub use self::handover::{FreezeReply, FrozenChildren, SavedChildren};
 use super::guard_link::{Buffer, GuardLink};
 use super::guard_queue::GuardQueue;
-use super::preparing::{PreparedRun, PreparingRuns};
+use super::preparing::{Preparations, PreparedRun, PreparingRuns};
 use super::reloads::Reloads;
 use super::table::RunTable;
 use super::{ChildOptions, ChildrenError, GuardProcess};
@@ -102,7 +102,13 @@ impl ChildDriver {
             events,
             reports,
             reloads: Reloads::new(options.files.clone()),
-            preparing: PreparingRuns::new(options.files, sockets, options.disk, table.folders.clone()),
+            preparing: PreparingRuns::new(
+                options.files,
+                sockets,
+                options.disk,
+                table.folders.clone(),
+                options.confining,
+            ),
             table,
             lock: Some(options.lock),
             outbox: GuardQueue::default(),
@@ -231,7 +237,7 @@ impl ChildDriver {
             DriverInput::NobodyListens if !self.leaving.is_empty() => self.table.events.clear(),
             DriverInput::Order(None) | DriverInput::NobodyListens => return Some(DriverEnd::NodeGone),
             DriverInput::Report(incarnation, report) => self.table.take_report(incarnation, report, &mut self.outbox),
-            DriverInput::Prepared(Ok((start, socket))) => self.table.start(start, socket, &mut self.outbox),
+            DriverInput::Prepared(Ok((start, prepared))) => self.table.start(start, prepared, &mut self.outbox),
             DriverInput::Prepared(Err(failure)) => self.table.events.push_back(*failure),
             DriverInput::Reloaded(run, has_files) => self.finish_reload(run, has_files),
             DriverInput::Published => {}
@@ -249,7 +255,7 @@ impl ChildDriver {
             return;
         };
         match order {
-            ChildOrder::Start(start) => self.table.start(start, None, &mut self.outbox),
+            ChildOrder::Start(start) => self.table.start(start, Preparations::default(), &mut self.outbox),
             ChildOrder::Adapt(incarnation, spec) => {
                 if let Some((path, _)) = self
                     .table
@@ -344,7 +350,7 @@ async fn clear_folders(options: &ChildOptions) -> io::Result<SocketFolder> {
     let has_runs = options.handed_over.is_some();
     let clear = move || {
         if !has_runs {
-            own_folder::discard_leftovers(&data.join("work"));
+            own_folder::discard_leftovers(&data.join("work"), &mark);
         }
         SocketFolder::open(&data, &mark)
     };

@@ -3,7 +3,8 @@
 //! | variable | value |
 //! | --- | --- |
 //! | `PATH` `HOME` `LANG` `TZ` | the node's values, if set, with the folder of its program appended to `PATH` |
-//! | the spec's `env` | overrides those four |
+//! | `HOME` `TMPDIR` | with the key `confine`, folders of the child and of the run, which `setup` adds |
+//! | the spec's `env` | overrides all of these |
 //! | `PANDO_PATH` | the child's path: `/shop/web` |
 //! | `PANDO_INCARNATION` | the number of this run: a fencing token that grows from run to run |
 //! | `PANDO_NODE` `PANDO_TREE` `PANDO_SESSION` | the node, the tree and the session id of the run |
@@ -129,7 +130,7 @@ impl BaseEnvironment {
             variables
                 .extend(port(Some(&named.name)).map(|number| (named.variable().into(), number.to_string().into())));
         }
-        let sets_port = spec.env.contains_key("PORT") || spec.env_files.contains_key("PORT");
+        let sets_port = spec.sets_variable("PORT");
         let index = if spec.parameters().is_none() {
             run.path.index()
         } else {
@@ -166,10 +167,9 @@ impl BaseEnvironment {
 
 /// The names of the variables that a run only inherits from its node, so that an `env_file` may override them.
 pub fn inherited(spec: &ProcessSpec) -> Vec<String> {
-    let is_own = |name: &str| spec.env.contains_key(name) || spec.env_files.contains_key(name);
     PASSED_ON
         .into_iter()
-        .filter(|name| !is_own(name) && !spec.variable_files.is_empty())
+        .filter(|name| !spec.sets_variable(name) && !spec.variable_files.is_empty())
         .map(String::from)
         .collect()
 }

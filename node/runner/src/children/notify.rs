@@ -9,7 +9,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram as StdUnixDatagram};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_node_guard::procfs::{self, Stat};
+use pando_node_guard::procfs::{self, descends_from};
 use pando_protocol::live::LiveRun;
 use pando_protocol::spec::{MAX_TIME, MIN_BACKOFF};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, UCred};
@@ -35,8 +35,6 @@ const EXTENSION_PAUSE: Duration = Duration::from_millis(20);
 const STATUS_CHARACTERS: usize = 200;
 /// The most bytes that are read of one notification.
 const NOTIFICATION_BYTES: usize = 4096;
-/// The most parent processes that are followed to check whether the sender of a notification belongs to the run.
-const MAX_ANCESTORS: usize = 64;
 
 /// The state that results from all notifications of a run.
 #[derive(Debug, Clone, Default)]
@@ -195,7 +193,7 @@ impl NotifySocket {
                 Ok((_, None)) => continue,
                 Err(error) => return tracing::warn!(socket = self.name, %error, "a notify socket cannot be read"),
             };
-            match descends_from(sender.pid, [main, reaper]) {
+            match descends_from(sender.pid, &[main, reaper]) {
                 Some(true) => {}
                 // The sender or one of its ancestors has already exited, so it is unknown whether the sender belonged
                 // to the run. Accept the notification if the sender ran as the same user as the child or the node. From
@@ -213,20 +211,6 @@ impl NotifySocket {
             }
         }
     }
-}
-
-/// Whether the process is one of `tree` or a descendant. Returns `None` if the process or one of its ancestors is gone.
-fn descends_from(mut pid: Pid, tree: [Pid; 2]) -> Option<bool> {
-    for _ in 0..MAX_ANCESTORS {
-        if tree.contains(&pid) {
-            return Some(true);
-        }
-        let Some(parent) = Stat::of(pid).ok()??.parent else {
-            break;
-        };
-        pid = parent;
-    }
-    Some(false)
 }
 
 fn has_user_of(sender: &UCred, main: Pid) -> bool {
@@ -263,11 +247,11 @@ mod tests {
             .unwrap();
         let own = rustix::process::getpid();
         let below = Pid::from_child(&child);
-        assert_eq!(descends_from(below, [own; 2]), Some(true));
-        assert_eq!(descends_from(own, [below; 2]), Some(false));
+        assert_eq!(descends_from(below, &[own]), Some(true));
+        assert_eq!(descends_from(own, &[below]), Some(false));
         drop(child.stdin.take());
         child.wait().unwrap();
-        assert_eq!(descends_from(below, [own; 2]), None);
+        assert_eq!(descends_from(below, &[own]), None);
     }
 
     #[test]

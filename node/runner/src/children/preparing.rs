@@ -1,6 +1,5 @@
-//! Delays the start of a run until its files are installed and its worker socket exists.
+//! Delays the start of a run until its files are installed, and its folders and its worker socket exist.
 
-use super::marker;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +13,8 @@ use pando_protocol::spec::{FolderMarker, OnDisconnect, ProcessSpec};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::private_folders::{PrivateFolders, TemporaryFolder};
+use super::{Confining, marker};
 use crate::files::NodeFiles;
 use crate::logs::log_folder;
 use crate::messages::{ChildEvent, ChildOrder, RunStart};
@@ -25,14 +26,23 @@ const SUSPECTED_FREEZE: Duration = Duration::from_millis(200);
 /// A run whose folder lacks its marker looks again this often, because an operator may restore the folder.
 const MARKER_RECHECK: Duration = Duration::from_secs(1);
 
-/// A run that can start, with its socket if it has a mailbox.
-pub type PreparedRun = (RunStart, Option<WorkerSocket>);
+/// A run that can start.
+pub type PreparedRun = (RunStart, Preparations);
+
+/// What the node has made for a run on the disk.
+#[derive(Default)]
+pub struct Preparations {
+    /// The socket of a run that has a mailbox.
+    pub socket: Option<WorkerSocket>,
+    /// The `TMPDIR` of a run with the key `confine`.
+    pub temporary_folder: Option<TemporaryFolder>,
+}
 
 /// The runs that wait for the disk.
 pub struct PreparingRuns {
     sources: Arc<RunSources>,
     waiting: BTreeMap<Incarnation, (RunStart, AbortHandle)>,
-    tasks: JoinSet<(Incarnation, Result<Option<WorkerSocket>, String>)>,
+    tasks: JoinSet<(Incarnation, Result<Preparations, String>)>,
     marker_reports: mpsc::UnboundedReceiver<Observation>,
 }
 
@@ -41,11 +51,18 @@ struct RunSources {
     sockets: SocketFolder,
     disk: Disk,
     folders: RunFolders,
+    confining: Arc<Confining>,
     report_marker: mpsc::UnboundedSender<Observation>,
 }
 
 impl PreparingRuns {
-    pub fn new(files: NodeFiles, sockets: SocketFolder, disk: Disk, folders: RunFolders) -> Self {
+    pub fn new(
+        files: NodeFiles,
+        sockets: SocketFolder,
+        disk: Disk,
+        folders: RunFolders,
+        confining: Arc<Confining>,
+    ) -> Self {
         let (report_marker, marker_reports) = mpsc::unbounded_channel();
         Self {
             marker_reports,
@@ -54,6 +71,7 @@ impl PreparingRuns {
                 sockets,
                 disk,
                 folders,
+                confining,
                 report_marker,
             }),
             waiting: BTreeMap::new(),
@@ -122,7 +140,7 @@ impl PreparingRuns {
                 continue;
             };
             let why = match result {
-                Ok(socket) => return Some(Ok((start, socket))),
+                Ok(prepared) => return Some(Ok((start, prepared))),
                 Err(why) => why,
             };
             self.sources.folders.discard(run, &start.spec);
@@ -146,7 +164,11 @@ impl PreparingRuns {
     }
 
     fn needs_the_disk(&self, RunStart { incarnation, spec, .. }: &RunStart) -> bool {
-        spec.has_files() || spec.place.stay || spec.mailbox.is_some() || self.sources.folders.is_deleting(*incarnation)
+        spec.has_files()
+            || spec.place.stay
+            || spec.mailbox.is_some()
+            || self.sources.confining.applies_to(spec)
+            || self.sources.folders.is_deleting(*incarnation)
     }
 
     /// Whether the reaper may hang when it makes the run's working folder. Such a run waits here instead, because the
@@ -230,7 +252,7 @@ impl RunSources {
         run: (&Path, Incarnation),
         folder: &str,
         spec: Arc<ProcessSpec>,
-    ) -> Result<Option<WorkerSocket>, String> {
+    ) -> Result<Preparations, String> {
         let prepared = self.prepare(run, folder, spec.clone()).await;
         if prepared.is_ok() {
             return prepared;
@@ -253,7 +275,7 @@ impl RunSources {
         run: (&Path, Incarnation),
         folder: &str,
         spec: Arc<ProcessSpec>,
-    ) -> Result<Option<WorkerSocket>, String> {
+    ) -> Result<Preparations, String> {
         if spec.has_files() {
             self.files.install(run, folder, spec.clone()).await?;
         }
@@ -263,13 +285,24 @@ impl RunSources {
             let written = self.disk.run(move || marker::write(&work, &own, number)).await;
             written.map_err(|error| format!("cannot write the marker of its folder: {error}"))?;
         }
-        let socket = match (&spec.mailbox, &spec.run_as) {
-            (None, _) => return Ok(None),
-            (Some(_), None) => self.sockets.listen(&self.disk).await,
-            (Some(_), Some(_)) => SocketFolder::listen_for_other_user().await,
+        let socket = match (&spec.mailbox, self.confining.account_of(&spec)) {
+            (None, _) => None,
+            (Some(_), None) => Some(self.sockets.listen(&self.disk).await),
+            (Some(_), Some(_)) => Some(SocketFolder::listen_for_other_user().await),
         };
-        socket
-            .map(Some)
-            .map_err(|error| format!("cannot make the socket for its messages: {error}"))
+        let socket = socket
+            .transpose()
+            .map_err(|error| format!("cannot make the socket for its messages: {error}"))?;
+        let mut temporary_folder = None;
+        if self.confining.applies_to(&spec) {
+            let (path, run) = run;
+            let own_folder = own_folder::used_by(path, run, &spec);
+            let folders = PrivateFolders::of(run, &spec, &own_folder, &self.folders, &self.confining);
+            temporary_folder = folders.make(&self.disk).await;
+        }
+        Ok(Preparations {
+            socket,
+            temporary_folder,
+        })
     }
 }

@@ -268,6 +268,9 @@ impl LocalRun {
         let Some((main, reaper)) = main_and_reaper(process) else {
             return;
         };
+        if let Some(worker) = self.worker() {
+            worker.runs_below(reaper);
+        }
         if let Some(socket) = self.notify.clone() {
             self.listener = Some(spawn(socket.listen(main, reaper, self.prober(services))));
         }

@@ -1,5 +1,6 @@
 //! Turns the spec of a child into a start order for the guard.
 
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path as FilePath, PathBuf};
 
@@ -7,10 +8,12 @@ use pando_node_guard::cgroups::{Cgroups, RunCgroup};
 use pando_node_guard::container::ContainerPlan;
 use pando_node_guard::messages::{Confinement, Outlives, RunId, StartOrder};
 use pando_protocol::ids::{Incarnation, SessionId};
-use pando_protocol::spec::{Command, ExecTarget, ProcessSpec, Signal};
+use pando_protocol::spec::{Command, OWN_HOME, ProcessSpec, Signal};
 use serde::{Deserialize, Serialize};
 
+use super::Confining;
 use super::environment::{BaseEnvironment, RunIdentity, Sockets, inherited};
+use super::private_folders::TemporaryFolder;
 use crate::files::unpacked_folder;
 use crate::own_folder;
 
@@ -39,14 +42,7 @@ impl RunSetup {
         spec: &ProcessSpec,
         sockets: Sockets<'_>,
     ) -> Self {
-        let own_folder = match spec.exec.as_deref() {
-            None => own_folder::name(run.path, run.incarnation, spec),
-            Some(ExecTarget {
-                folder_of_run: Some(run),
-                ..
-            }) => format!("{}/{}", own_folder::OF_RUNS, run.0),
-            Some(ExecTarget { child, .. }) => child.as_str()[1..].into(),
-        };
+        let own_folder = own_folder::used_by(run.path, run.incarnation, spec);
         let (folder, make_folder) = working_folder(work.join(&own_folder), spec);
         let container = spec.image.as_ref().map(|image| {
             Box::new(ContainerPlan {
@@ -103,8 +99,32 @@ impl RunSetup {
                 work: work.as_os_str().as_bytes().to_vec(),
                 own_folder,
                 worker_socket: worker_socket.map(|socket| socket.as_os_str().as_bytes().to_vec()),
+                hidden: Vec::new(),
+                temporary_folder: None,
             }),
         }
+    }
+
+    /// Gives the run what the key `confine` asks for, as far as this node can.
+    pub fn confine(&mut self, spec: &ProcessSpec, node: &Confining, temporary_folder: Option<TemporaryFolder>) {
+        self.confinement.hidden = node.hidden_from(spec);
+        self.confinement.run_as = node.account_of(spec);
+        if spec.has_own_home() {
+            let work = FilePath::new(OsStr::from_bytes(&self.confinement.work));
+            self.set_default("HOME", &work.join(&self.confinement.own_folder).join(OWN_HOME));
+        }
+        if let Some(TemporaryFolder { path, short_path }) = temporary_folder {
+            self.confinement.temporary_folder = Some(path.as_os_str().as_bytes().to_vec());
+            self.set_default("TMPDIR", &short_path);
+        }
+    }
+
+    /// Sets a variable that an `env_file` may still override.
+    fn set_default(&mut self, name: &str, value: &FilePath) {
+        let start = format!("{name}=").into_bytes();
+        self.environment.retain(|entry| !entry.starts_with(&start));
+        self.environment.push([&start, value.as_os_str().as_bytes()].concat());
+        self.confinement.inherited.push(name.into());
     }
 
     /// Gives a task of `pando exec` the variables that only the run of its child has, such as the ports.

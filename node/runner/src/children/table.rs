@@ -26,9 +26,10 @@ use super::guard_queue::GuardQueue;
 use super::notify::NotifySocket;
 use super::oom::KernelLog;
 use super::ports::RunPorts;
+use super::preparing::Preparations;
 use super::run::{LocalRun, NO_PROBE, RunContext, RunInput, RunOutput, RunRules, RunServices, main_id};
 use super::setup::RunSetup;
-use super::{ChildOptions, ChildrenError, StartedRun, Victims};
+use super::{ChildOptions, ChildrenError, Confining, StartedRun, Victims};
 use crate::logs::capture::Pipes;
 use crate::logs::expiry::LOGS_KEPT_FOR;
 use crate::logs::writer::LogWriter;
@@ -37,7 +38,6 @@ use crate::own_folder::RunFolders;
 use crate::task_streams::terminal::Terminal;
 use crate::worker::WorkerHandle;
 use crate::worker::limits::WorkerLimits;
-use crate::worker::socket::WorkerSocket;
 
 /// The shortest time between two searches for paths that can be forgotten.
 const FORGET_EVERY: Duration = Duration::from_secs(60 * 60);
@@ -50,6 +50,7 @@ pub struct RunTable {
     /// Deletes the temporary folders of runs.
     pub folders: RunFolders,
     cgroups: Cgroups,
+    confining: Arc<Confining>,
     services: RunServices,
     /// When old paths were last forgotten.
     forgot_at: Instant,
@@ -93,8 +94,9 @@ impl RunTable {
             base: BaseEnvironment::of_node(&options.node, &options.mark, options.program.parent()),
             node_socket: options.node_socket.clone(),
             work: options.data.join("work"),
-            folders: RunFolders::new(options.data.join("work")),
+            folders: RunFolders::new(options.data.join("work"), &options.mark),
             cgroups: options.cgroups.clone(),
+            confining: options.confining.clone(),
             services: RunServices {
                 machine: options.machine.clone(),
                 logs: LogWriter::start(options.disk.clone(), options.log_file_bytes)
@@ -176,8 +178,8 @@ impl RunTable {
         self.events.clear();
     }
 
-    /// Queues the guard's order to start a run. `socket` is required if the run is a worker with a mailbox.
-    pub fn start(&mut self, start: RunStart, socket: Option<WorkerSocket>, outbox: &mut GuardQueue) {
+    /// Queues the guard's order to start a run.
+    pub fn start(&mut self, start: RunStart, prepared: Preparations, outbox: &mut GuardQueue) {
         let RunStart {
             path,
             incarnation,
@@ -209,7 +211,7 @@ impl RunTable {
         // Read the new OOM kills from the kernel's log before the process starts, and match them to runs by PID. The
         // new process may reuse the PID of an earlier victim, so a later match could blame the wrong run.
         self.note_oom_victims();
-        if let Err(why) = self.try_start(&path, incarnation, session, &spec, socket, outbox) {
+        if let Err(why) = self.try_start(&path, incarnation, session, &spec, prepared, outbox) {
             self.note_end(&path, incarnation, &spec);
             self.refuse_start(path, incarnation, why);
         }
@@ -221,18 +223,19 @@ impl RunTable {
         incarnation: Incarnation,
         session: SessionId,
         spec: &Arc<ProcessSpec>,
-        socket: Option<WorkerSocket>,
+        prepared: Preparations,
         outbox: &mut GuardQueue,
     ) -> Result<(), String> {
         // Register the run's sockets, pipes and tasks with the runtime for ordinary work, so that they cannot delay the
         // thread that renews the lease.
         let threads = Pool::Work.handle();
         let _on_them = threads.enter();
+        self.confining.admit(spec)?;
         let ports = RunPorts::assign(path, spec)?;
         let notify = spec.notifies().then(NotifySocket::make).transpose();
         let notify = notify.map_err(|error| format!("cannot make its notify socket: {error}"))?;
         let (pipes, ends) = self.open_streams(path, incarnation, spec)?;
-        let mail = spec.mailbox.as_ref().zip(socket);
+        let mail = spec.mailbox.as_ref().zip(prepared.socket);
         let (secret, entry) = self
             .node_socket
             .as_ref()
@@ -250,6 +253,9 @@ impl RunTable {
             session,
         };
         let mut setup = RunSetup::of(&self.base, &self.work, &self.cgroups, run, spec, sockets);
+        if self.confining.applies_to(spec) {
+            setup.confine(spec, &self.confining, prepared.temporary_folder);
+        }
         if let Some(child) = spec
             .exec
             .as_ref()
@@ -571,7 +577,7 @@ mod tests {
                     session: SessionId(1),
                     spec: spec.clone(),
                 },
-                None,
+                Preparations::default(),
                 &mut outbox,
             );
         };

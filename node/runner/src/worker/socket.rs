@@ -1,6 +1,8 @@
 //! Manages the sockets of workers.
 //! Each run has its own, in a folder that only the node's user may enter. The socket is removed when the run ends.
 //!
+//! Landlock does not stop a connection, so the socket itself refuses the confined processes of other runs.
+//!
 //! Creating or removing a socket file can block, so both run on the node's threads for disk I/O.
 
 use std::fs::{self, DirBuilder};
@@ -10,17 +12,20 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use pando_node_guard::procfs::descends_from;
 use pando_node_host::disk::Disk;
 use pando_node_host::threads::DiskThreads;
+use pando_protocol::confined_peers::may_be_confined;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
+use rustix::process::Pid;
 use tokio::net::{UnixListener, UnixStream};
 
 /// The most bytes that the kernel accepts in the path of a socket, without the final NUL.
 const MAX_SOCKET_PATH: usize = 107;
 /// The number of characters in a socket's name.
 const NAME: usize = 16;
-/// The listen backlog. A run has only one connection.
-const BACKLOG: i32 = 1;
+/// The listen backlog. A run has only one connection, but those that the node refuses must not crowd it out.
+const BACKLOG: i32 = 16;
 
 /// The folder of all sockets of a node.
 #[derive(Debug, Clone)]
@@ -104,6 +109,10 @@ fn claim(path: &Path) -> io::Result<()> {
 pub struct WorkerSocket {
     listener: UnixListener,
     name: SocketName,
+    /// The reaper of the run, once the guard has reported it.
+    reaper: Option<Pid>,
+    /// A confined process that has connected before that.
+    unproven: Option<UnixStream>,
 }
 
 impl WorkerSocket {
@@ -111,6 +120,8 @@ impl WorkerSocket {
         Ok(Self {
             listener: UnixListener::from_std(socket.into())?,
             name,
+            reaper: None,
+            unproven: None,
         })
     }
 
@@ -119,9 +130,34 @@ impl WorkerSocket {
         &self.name.0
     }
 
-    /// Waits for the connection of the worker. This is cancel-safe.
-    pub(super) async fn accept(&self) -> io::Result<UnixStream> {
-        Ok(self.listener.accept().await?.0)
+    /// Notes which process is the parent of the run.
+    pub(super) fn set_reaper(&mut self, reaper: Pid) {
+        self.reaper = Some(reaper);
+    }
+
+    /// Waits for the connection of the worker. This is cancel-safe. Call it anew after [`Self::set_reaper`].
+    pub(super) async fn accept(&mut self) -> io::Result<UnixStream> {
+        loop {
+            let peer = match self.unproven.take() {
+                Some(peer) => peer,
+                None => self.listener.accept().await?.0,
+            };
+            if !may_be_confined(&peer) {
+                return Ok(peer);
+            }
+            let Some(reaper) = self.reaper else {
+                self.unproven = Some(peer);
+                return std::future::pending().await;
+            };
+            let pid = peer.peer_cred()?.pid().and_then(Pid::from_raw);
+            if pid.and_then(|pid| descends_from(pid, &[reaper])) == Some(true) {
+                return Ok(peer);
+            }
+            tracing::warn!(
+                ?pid,
+                "the socket of a worker has refused a confined process that is not of its run"
+            );
+        }
     }
 }
 

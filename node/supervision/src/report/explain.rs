@@ -12,7 +12,7 @@ use crate::report::policies::update_story;
 use crate::report::unproven::missing_proof;
 use crate::report::views::{rows, state};
 use crate::report::waiting::{WaitReasons, awaited, waiting};
-use crate::report::{jobs, liveness, ports, recovery, start_failures};
+use crate::report::{confinement, jobs, liveness, ports, recovery, start_failures};
 use crate::state::cluster::{
     Body, Cluster, CutOffCopy, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, Supervisor, SupervisorPhase,
     Then,
@@ -55,12 +55,15 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     }
     now += &ports::story(cluster, path).unwrap_or_default();
     next = recovery::outlook(cluster, path).unwrap_or(next);
+    let last = last_ending(cluster, path);
+    now += &confinement::missing(cluster, path).unwrap_or_default();
+    next += &confinement::denial(cluster, last).unwrap_or_default();
     Some(Explanation {
         now,
         next,
         gives_up,
         update: update_story(cluster, path),
-        last: last_ending(cluster, path).cloned(),
+        last: last.cloned(),
         window,
         node_losses: member
             .node_losses

@@ -1,4 +1,4 @@
-//! Decides whether a node can enforce a child's resource limits, run it as another user, and run its container image.
+//! Decides whether a node can enforce a child's resource limits, run it as another user, confine it, and run its image.
 
 use pando_protocol::spec::NodeAbilities;
 
@@ -30,6 +30,11 @@ impl Node {
             Some("cannot run images (it needs root and runc: see its log)".into())
         } else if needed.user && !own.user {
             Some("cannot change the user or group (it does not run as root)".into())
+        } else if needed.confine && !own.confine {
+            let why = self
+                .confinement_problem()
+                .unwrap_or("it has not reported whether it can");
+            Some(format!("cannot confine children ({why})"))
         } else {
             (needed.open_files > own.open_files).then(|| {
                 format!(
@@ -38,6 +43,11 @@ impl Node {
                 )
             })
         }
+    }
+
+    /// Why the node cannot confine children, if it has reported that.
+    pub(crate) fn confinement_problem(&self) -> Option<&str> {
+        self.enforces.as_ref()?.confinement.as_ref()?.problem.as_deref()
     }
 
     fn abilities(&self) -> NodeAbilities {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::{ChildSpec, ProcessSpec, Ready, SupervisorSpec, TreeSpec, Work, find_cycle};
+use pando_protocol::spec::{CHANGED_HOME, ChildSpec, ProcessSpec, Ready, SupervisorSpec, TreeSpec, Work, find_cycle};
 
 use crate::placement::fit::has_labels;
 use crate::state::cluster::{Body, Cluster, DownReason, Member, Node, Process, ProcessPhase, Stage, Supervisor};
@@ -24,9 +24,18 @@ use crate::versions::{
 
 /// The key that turns a process into a pool.
 pub(crate) const CONVERSION: &str = "count";
-/// The spec keys for resource limits, users and images. Not every node can enforce them, so a change to one restarts
-/// the child and may move it.
-const ENFORCED: [&str; 7] = ["memory", "cpu", "processes", "open_files", "user", "group", "image"];
+/// The spec keys for resource limits, users, images and confinement. Not every node can enforce them, so a change to one
+/// restarts the child and may move it.
+const ENFORCED: [&str; 8] = [
+    "memory",
+    "cpu",
+    "processes",
+    "open_files",
+    "user",
+    "group",
+    "image",
+    "confine",
+];
 
 /// Compares a spec with its tree, and plans its rolling updates. The differences are in tree order. They do not yet
 /// show which of the changed children have to move.
@@ -505,6 +514,7 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
         expand_env,
         has_new_archives: _,
         stops_only_main,
+        confine,
         exec,
         job,
         sends_to,
@@ -600,6 +610,8 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     let [old, new] = [&known.run_as, run_as].map(|run_as| run_as.as_deref().cloned().unwrap_or_default());
     push_if(keys, old.user != new.user, "user");
     push_if(keys, old.group != new.group, "group");
+    push_if(keys, known.confine != *confine, "confine");
+    push_if(keys, known.has_own_home() != spec.has_own_home(), CHANGED_HOME);
     push_if(keys, known.umask != *umask, "umask");
     push_if(keys, known.place != *place, "place");
     push_if(keys, known.on_exit != *on_exit, "on_exit");

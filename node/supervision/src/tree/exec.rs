@@ -143,6 +143,7 @@ fn copy_settings(path: &Path, child: &ProcessSpec, task: &mut ProcessSpec) {
     task.variable_files = child.variable_files.clone();
     task.cwd = child.cwd.clone();
     task.run_as = child.run_as.clone();
+    task.confine = child.confine;
     task.umask = child.umask;
     task.image = child.image.clone();
     task.download_headers = child.download_headers.clone();

@@ -1,10 +1,11 @@
-//! Parses the spec keys for resource limits, users and variables from files.
+//! Parses the spec keys for resource limits, users, confinement and variables from files.
 
 use std::mem::take;
 
 use super::super::document::{Element, ElementValue};
 use super::super::keys::{self, MemberKeys};
 use super::super::values::SpecReader;
+use crate::types::spec::Confine;
 
 impl MemberKeys {
     /// Moves the environment, resource limits, check options and user, which were read into fields of their own, into
@@ -84,6 +85,24 @@ impl SpecReader<'_> {
             ElementValue::Integer(id) => Some(id.to_string()),
             _ => self.string(element, "a name such as \"www-data\", or a number"),
         }
+    }
+
+    pub fn confine(&mut self, element: &Element) -> Option<Confine> {
+        const EXPECTED: &str = "true, false or \"if_possible\"";
+        let is_required = match (&element.value, self.variable(element)) {
+            (ElementValue::Boolean(is_required), _) => *is_required,
+            (_, Some(is_required)) => is_required,
+            (ElementValue::Text(word), None) if word == "if_possible" => return Some(Confine::IfPossible),
+            (ElementValue::Text(word), None) if word.parse::<bool>().is_err() => {
+                self.unknown_word(element, word, std::iter::once("if_possible"), EXPECTED);
+                return None;
+            }
+            _ => {
+                self.wrong(element, EXPECTED);
+                return None;
+            }
+        };
+        Some(if is_required { Confine::Always } else { Confine::Never })
     }
 
     /// Reads a umask such as `"027"` or `0o27`. A plain integer such as `27` is refused, because it is unclear whether

@@ -1,4 +1,4 @@
-//! Parses the keys `files`, `image` and `network` of a supervisor.
+//! Parses the keys `files`, `image`, `network` and `confine` of a supervisor.
 //! They are read once, before its children, because the image decides which keys a child may have.
 
 use std::collections::BTreeSet;
@@ -9,13 +9,14 @@ use super::super::values::{SpecReader, TableEntries};
 use super::defaults::SPEC_BYTES;
 use crate::types::checksum::Checksum;
 use crate::types::codec;
-use crate::types::spec::ProcessSpec;
+use crate::types::spec::{Confine, ProcessSpec};
 
 /// What a supervisor gives to its children, including what it has inherited.
 pub(in crate::spec_file) struct SharedProgram {
     process: Box<ProcessSpec>,
     has_image: bool,
     on_host_network: bool,
+    confine: Option<Confine>,
 }
 
 impl SharedProgram {
@@ -24,6 +25,7 @@ impl SharedProgram {
             process: Box::new(supervisor.process.clone()),
             has_image: supervisor.has_image,
             on_host_network: supervisor.on_host_network,
+            confine: supervisor.confine,
         }
     }
 }
@@ -37,9 +39,20 @@ impl SpecReader<'_> {
         }
     }
 
+    /// A container inherits no confinement, neither from a supervisor nor from the edition.
+    fn inherit_confinement(&self, member: &mut MemberKeys) {
+        let of_supervisor = self.shared.as_ref().and_then(|shared| shared.confine);
+        let of_edition = (self.edition >= Some(4)).then_some(Confine::IfPossible);
+        if member.supervises || !member.has_image {
+            member.confine = member.confine.or(of_supervisor).or(of_edition);
+        }
+        member.process.confine = member.confine.unwrap_or_default();
+    }
+
     /// Adds what the supervisor gives to the member's own keys.
     pub fn inherit_program(&mut self, fields: TableEntries<'_>, member: &mut MemberKeys) {
         member.has_image = self.has_image(fields);
+        self.inherit_confinement(member);
         let Some(shared) = &self.shared else { return };
         member.on_host_network |= shared.on_host_network;
         if member.on_host_network && !member.supervises {

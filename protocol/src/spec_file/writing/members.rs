@@ -10,7 +10,7 @@ use crate::types::ids::Path;
 use crate::types::package::{Image, Package, PackageKind};
 use crate::types::signal::Signal;
 use crate::types::spec::{
-    Attempts, Backoff, CheckHeaders, ChildSpec, Command, ExitMatch, Intensity, LivenessCheck, MailboxSpec,
+    Attempts, Backoff, CheckHeaders, ChildSpec, Command, Confine, ExitMatch, Intensity, LivenessCheck, MailboxSpec,
     NetworkCheck, OnDisconnect, Pool, ProcessSpec, Ready, Recover, Restart, ScheduleSpec, ServiceSpec, Shutdown,
     Strategy, SupervisorSpec, TreePolicies, TreeSpec, UpdatePolicy, Work, Written,
 };
@@ -289,6 +289,7 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
         expand_env,
         has_new_archives: _,
         stops_only_main,
+        confine,
         exec: _,
         max_node_losses,
         job,
@@ -347,6 +348,14 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
         ("mounts", mounts.collect()),
         ("user", json!(run_as.user)),
         ("group", json!(run_as.group)),
+        (
+            "confine",
+            match confine {
+                Confine::Never => false.into(),
+                Confine::IfPossible => "if_possible".into(),
+                Confine::Always => true.into(),
+            },
+        ),
         ("umask", umask.map(|umask| format!("{umask:03o}")).into()),
         ("port", json!(port)),
         (

@@ -327,6 +327,14 @@ fields! {
     1102 AwaitsMessages: Detail since 10, "whether a planned stop waits for a message";
     1103 StopsWorkersFirst: Detail since 10, "whether the stop of a supervisor begins with its workers";
 
+    // Confinement: 1160 to 1179.
+    1160 ConfineKey: Demand since 10, "edition 4 or the key confine";
+    1161 CanConfine: Detail since 10, "whether a node can confine children";
+    1162 NodeConfines: Detail since 10, "how a node confines children";
+    1163 HiddenFromRun: Detail since 10, "the paths that are hidden from a run";
+    1164 RunTemporaryFolder: Detail since 10, "the temporary folder of a run";
+    1165 GuardConfines: Detail since 10, "whether a guard can confine children";
+
     // Problems: 1050 to 1059.
     1050 ProblemAffects: Detail since 10, "the subjects that a problem affects";
 
@@ -512,6 +520,11 @@ pub const HANDOVER: Feature = Feature {
 pub const ARCHITECTURES: Feature = Feature {
     since: 9,
     name: "recording the architecture of a node",
+};
+/// The part of the [`NODE_KNOWS`] command that records how a node confines children.
+pub const CONFINEMENT_KNOWN: Feature = Feature {
+    since: 10,
+    name: "recording how a node confines children",
 };
 /// The requests that show the status of a message, and that cancel one.
 pub const MESSAGE_STATUS: Feature = Feature {

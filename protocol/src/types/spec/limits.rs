@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ProcessSpec;
+use super::{Confine, NodeConfinement, ProcessSpec};
 use crate::types::codec::table as added;
 
 /// The limits of one run. `None` means no limit.
@@ -53,6 +53,9 @@ pub struct NodeAbilities {
     /// The key `image`.
     #[serde(default, with = "added::RunsImages")]
     pub images: bool,
+    /// The key `confine = true`.
+    #[serde(default, with = "added::CanConfine")]
+    pub confine: bool,
 }
 
 impl NodeAbilities {
@@ -66,6 +69,7 @@ impl NodeAbilities {
             open_files: self.open_files.max(other.open_files),
             user: self.user || other.user,
             images: self.images || other.images,
+            confine: self.confine || other.confine,
         }
     }
 
@@ -91,6 +95,9 @@ pub struct Enforcement {
     /// The architecture for which images must be built, such as `amd64`. An older node does not report it.
     #[serde(default, with = "added::NodeArchitecture")]
     pub architecture: Option<String>,
+    /// How the node confines children. An older node does not report it.
+    #[serde(default, with = "added::NodeConfines")]
+    pub confinement: Option<NodeConfinement>,
 }
 
 impl ProcessSpec {
@@ -114,6 +121,7 @@ impl ProcessSpec {
             open_files: open_files.unwrap_or(0),
             user: self.run_as.is_some(),
             images: self.image.is_some(),
+            confine: self.confine == Confine::Always,
         }
     }
 }

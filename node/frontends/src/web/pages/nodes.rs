@@ -107,6 +107,11 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             @if let Some(problem) = row.enforces.as_ref().and_then(|limits| limits.cgroup_problem.as_ref()) {
                 dt { "Limits" } dd { (sentence(problem)) }
             }
+            @if let Some(node) = row.enforces.as_ref().and_then(|limits| limits.confinement.as_ref()) {
+                @if let Some(problem) = node.problem.as_ref().or(node.exposed.as_ref()) {
+                    dt { "Confinement" } dd { (sentence(problem)) }
+                }
+            }
             @for service in &row.unserved {
                 dt { "Cannot serve" } dd { (member_link(&service.path)) " at " (service.address) ": " (sentence(&service.why)) }
             }

@@ -1,8 +1,8 @@
-//! Validates the spec keys for resource limits, for the user of a process, and for variables that are read from files.
+//! Validates the spec keys for resource limits, confinement, the user of a process, and variables from files.
 
 use super::Check;
 use crate::types::ids::Path;
-use crate::types::spec::{ProcessSpec, ResourceLimits, RunAs};
+use crate::types::spec::{Confine, ProcessSpec, ResourceLimits, RunAs};
 
 impl Check {
     pub(super) fn confinement(&mut self, at: &Path, spec: &ProcessSpec) {
@@ -26,6 +26,13 @@ impl Check {
                 }
                 _ => {}
             }
+        }
+        if spec.image.is_some() && spec.confine != Confine::Never {
+            self.refuse(
+                at,
+                "confine",
+                "a container sees only its image and its mounts, so it needs no confinement: remove this key",
+            );
         }
         if spec.umask.is_some_and(|umask| umask > 0o777) {
             self.refuse(at, "umask", "the umask is out of range: expected \"000\" to \"777\"");

@@ -1,0 +1,141 @@
+//! Makes the home folder and the temporary folder of a run whose spec has the key `confine`.
+//!
+//! The node makes both, because an old guard cannot. A run also starts if they cannot be made, so that a full or frozen
+//! disk keeps no child down.
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pando_node_guard::ownership::open_own_folder;
+use pando_node_host::disk::Disk;
+use pando_node_host::threads::Pool;
+use pando_protocol::ids::Incarnation;
+use pando_protocol::spec::{OWN_HOME, ProcessSpec};
+use rustix::fs::{AtFlags, Mode, mkdirat, statat};
+use tokio::time::timeout;
+
+use super::Confining;
+use crate::own_folder::{self, RunFolders};
+
+/// Programs create sockets in `TMPDIR`, and the path of a socket has at most 107 bytes.
+const LONGEST_TMPDIR: usize = 64;
+/// If the data disk needs longer, the temporary folder goes to `/tmp`.
+const DISK_LIMIT: Duration = Duration::from_secs(2);
+
+/// The temporary folder of a run.
+#[derive(Debug, Clone)]
+pub struct TemporaryFolder {
+    /// The folder itself.
+    pub path: PathBuf,
+    /// The value of `TMPDIR`. It is a link in `/tmp` if the path of the folder is too long.
+    pub short_path: PathBuf,
+}
+
+/// The folders that one run needs.
+#[derive(Debug, Clone)]
+pub struct PrivateFolders {
+    work: PathBuf,
+    run: Incarnation,
+    /// The child's own folder below `work`, if it needs a home there.
+    home_in: Option<String>,
+    needs_temporary: bool,
+    /// The name that the run may take in `/tmp`.
+    outside: PathBuf,
+    has_other_user: bool,
+    has_old_guard: bool,
+}
+
+impl PrivateFolders {
+    /// `own_folder` is the child's own folder below `work/`.
+    pub fn of(run: Incarnation, spec: &ProcessSpec, own_folder: &str, folders: &RunFolders, node: &Confining) -> Self {
+        Self {
+            work: folders.work().to_owned(),
+            run,
+            home_in: spec.has_own_home().then(|| own_folder.to_owned()),
+            needs_temporary: !spec.sets_variable("TMPDIR"),
+            outside: folders.name_in_tmp(run),
+            has_other_user: node.account_of(spec).is_some(),
+            has_old_guard: node.has_old_guard,
+        }
+    }
+
+    /// Makes the folders, and returns the temporary one.
+    pub async fn make(self, disk: &Disk) -> Option<TemporaryFolder> {
+        if disk.hangs_for() < DISK_LIMIT {
+            let folders = self.clone();
+            if let Ok(Ok(made)) = timeout(DISK_LIMIT, disk.run(move || folders.make_in_data_folder())).await {
+                return made;
+            }
+        }
+        if !self.needs_temporary {
+            return None;
+        }
+        let run = self.run;
+        let made = timeout(DISK_LIMIT, Pool::Work.blocking(move || self.make_in_tmp())).await;
+        made.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+            .inspect_err(|error| tracing::warn!(%run, %error, "a run starts without its own temporary folder"))
+            .ok()
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+    fn make_in_data_folder(&self) -> io::Result<Option<TemporaryFolder>> {
+        if let Some(own) = &self.home_in
+            && let Err(error) = self.make_home(own)
+        {
+            tracing::warn!(run = %self.run, %error, "a run starts without its home folder");
+        }
+        if !self.needs_temporary {
+            return Ok(None);
+        }
+        // The reaper lets other users pass through the data folder, but not through the folders above it.
+        let is_open = |above: &Path| fs::metadata(above).is_ok_and(|found| found.mode() & 0o001 != 0);
+        if self.has_other_user && !self.work.ancestors().skip(2).all(is_open) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        let name = own_folder::temporary_name(self.run);
+        open_own_folder(&self.work, &name)?;
+        let path = self.work.join(name);
+        self.open_for_user(&path)?;
+        let mut short_path = path.clone();
+        if path.as_os_str().len() > LONGEST_TMPDIR && symlink(&path, &self.outside).is_ok() {
+            short_path.clone_from(&self.outside);
+        }
+        Ok(Some(TemporaryFolder { path, short_path }))
+    }
+
+    /// The child owns its folder, so no link in it is followed. This writes nothing if the home exists.
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+    fn make_home(&self, own: &str) -> io::Result<()> {
+        let own = open_own_folder(&self.work, own)?;
+        if statat(&own, OWN_HOME, AtFlags::SYMLINK_NOFOLLOW).is_err() {
+            mkdirat(&own, OWN_HOME, Mode::RWXU)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the name is taken, because another user may have taken it.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "on a thread of its own, which waits for no data disk"
+    )]
+    fn make_in_tmp(&self) -> io::Result<TemporaryFolder> {
+        DirBuilder::new().mode(0o700).create(&self.outside)?;
+        self.open_for_user(&self.outside)?;
+        Ok(TemporaryFolder {
+            path: self.outside.clone(),
+            short_path: self.outside.clone(),
+        })
+    }
+
+    /// An old guard does not give the folder to the child's user, so it gets the mode of `/tmp` instead.
+    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
+    fn open_for_user(&self, folder: &Path) -> io::Result<()> {
+        if self.has_other_user && self.has_old_guard {
+            fs::set_permissions(folder, Permissions::from_mode(0o1777))?;
+        }
+        Ok(())
+    }
+}

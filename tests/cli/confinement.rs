@@ -1,0 +1,505 @@
+//! Tests the spec key `confine` on real nodes.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use pando_tests::cluster::{Cluster, Options, SOON, Timers, free_socket};
+use pando_tests::wait::wait_until;
+use pando_tests::{needs, programs};
+use serde_json::json;
+
+use super::dev::{Dev, run};
+use super::handover::{Installation, new_program};
+use super::health_checks::shows;
+use super::{Ran, one_node, pando, spec_file};
+
+const PYTHON: &str = "/usr/bin/python3";
+const SLEEPS: &str = "command = ['sleep', 'infinity']";
+
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+fn can_run() -> bool {
+    let support = pando_node_guard::hiding::check_kernel();
+    support.inspect_err(|why| needs::skip(why)).is_ok() && needs::programs(&[PYTHON, "setpriv"])
+}
+
+/// A tree `t` of edition 4 with these children.
+fn tree(children: &[&str]) -> String {
+    format!(
+        "edition = 4\nname = 't'\n[[children]]\n{}",
+        children.join("\n[[children]]\n")
+    )
+}
+
+fn apply(cluster: &Cluster, spec: &str, flags: &str) -> Ran {
+    spec_file(cluster, "t.toml", spec);
+    pando(cluster, format!("apply t.toml {flags}").trim())
+}
+
+fn exec(cluster: &Cluster, child: &str, script: &str) -> Ran {
+    Ran::of(&cluster.cli(&["exec", child, "--", "sh", "-c", script]))
+}
+
+fn key_of(cluster: &Cluster, node: &str) -> String {
+    format!("{}/{node}/identity/key.pem", cluster.folder().display())
+}
+
+async fn variable(cluster: &Cluster, child: &str, name: &str) -> Option<String> {
+    variable_of(cluster.row(child).await.pid.unwrap(), name)
+}
+
+fn variable_of(pid: u32, name: &str) -> Option<String> {
+    let all = fs::read_to_string(format!("/proc/{pid}/environ")).unwrap();
+    all.split('\0')
+        .find_map(|one| Some(one.strip_prefix(&format!("{name}="))?.to_owned()))
+}
+
+/// A cluster whose nodes have told the leader how they confine.
+async fn reported(cluster: Cluster) -> Cluster {
+    let limits = async || pando(&cluster, "node limits").stdout;
+    wait_until("the reports", SOON, limits, |text| !text.contains("too old")).await;
+    cluster
+}
+
+/// One node that does not run as root, and that also hides the returned folder. That folder has the programs.
+async fn without_root() -> (Cluster, tempfile::TempDir) {
+    let outside = tempfile::tempdir().unwrap();
+    fs::set_permissions(outside.path(), Permissions::from_mode(0o755)).unwrap();
+    for name in ["pando", "pando-node"] {
+        let (from, to) = (programs::folder().join(name), outside.path().join(name));
+        fs::hard_link(&from, &to)
+            .or_else(|_| fs::copy(&from, &to).map(drop))
+            .unwrap();
+    }
+    for name in ["secrets", "other-disk"] {
+        fs::create_dir(outside.path().join(name)).unwrap();
+        fs::write(outside.path().join(name).join("word"), "swordfish\n").unwrap();
+    }
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        program: Some(outside.path().join("pando-node")),
+        flags: vec![format!("--hide={}/secrets", outside.path().display())],
+        prefix: |_| {
+            // The sixth word of the node's command is its data folder.
+            let script = r#"home=${5%/data}; chmod 711 "$home/.."; chown -R nobody "$home"
+                exec setpriv --reuid nobody --regid nogroup --clear-groups --pdeathsig keep "$0" "$@""#;
+            if is_root() {
+                ["sh", "-c", script].map(String::from).into()
+            } else {
+                Vec::new()
+            }
+        },
+        ..Options::default()
+    })
+    .await;
+    (reported(cluster).await, outside)
+}
+
+#[tokio::test]
+async fn each_way_to_the_secrets_of_a_node_that_works_without_confinement_fails_with_the_default() {
+    if !can_run() {
+        return;
+    }
+    let (mut cluster, outside) = without_root().await;
+    let data = cluster.node("n1").data();
+    cluster.stop();
+    symlink(outside.path().join("other-disk"), data.join("moved")).unwrap();
+    cluster.node("n1").start();
+    cluster.all_up().await;
+    let service = free_socket();
+    let victim = format!(
+        "edition = 4\nname = 'victim'\n\
+         [[children]]\nid = 'holder'\nports.main = 'auto'\nservice = {}\n\
+         command = ['sh', '-c', 'echo x >private; echo x >$TMPDIR/private; echo up; exec sleep 999 7<private']\n\
+         [[children]]\nid = 'worker'\nmailbox = {{}}\n\
+         command = ['sh', '-c', 'echo $PANDO_SOCKET; until rm go 2>&-; do sleep 0.1; done; exec pando work -- cat']",
+        service.port()
+    );
+    cluster.apply(&victim).await;
+    shows(&cluster, "logs victim/holder", "up").await;
+    cluster.service_entry().await;
+
+    for (round, keys) in ["", "confine = false"].into_iter().enumerate() {
+        let logs = async || cluster.done(&["logs", "victim/worker"]);
+        let logs = wait_until("the worker", SOON, logs, |logs| {
+            logs.matches("/sockets/").count() > round
+        })
+        .await;
+        cluster.done(&["send", "victim/worker", "for the worker"]);
+        let known = json!({
+            "data": data,
+            "key": key_of(&cluster, "n1"),
+            "hidden": outside.path().join("secrets/word"),
+            "linked": outside.path().join("other-disk/word"),
+            "node": cluster.node("n1").pid(),
+            "victim": cluster.row("/victim/holder").await.pid,
+            "temporary": variable(&cluster, "/victim/holder", "TMPDIR").await,
+            "worker_socket": logs.split_whitespace().last(),
+            "service": service,
+        });
+        let spy = include_str!("../fixtures/confinement-spy.py");
+        let child = format!(
+            "id = 'spy{round}'\njob = true\n{keys}\ncommand = {}",
+            json!([PYTHON, "-c", spy, known.to_string()])
+        );
+        let applied = apply(&cluster, &tree(&[&child]), "--wait").with_code(0);
+        assert!(!applied.stderr.contains("warning"), "{applied:#?}");
+        let printed = shows(&cluster, &format!("logs t/spy{round}"), "}").await;
+        let ways: BTreeMap<String, bool> = serde_json::from_str(&printed[printed.find('{').unwrap()..]).unwrap();
+        assert!(
+            ways.len() > 20 && ways.values().all(|works| *works == (round == 1)),
+            "{keys}: {ways:#?}"
+        );
+        if round == 0 {
+            fs::write(data.join("work/victim/worker/go"), "").unwrap();
+            assert_eq!(
+                cluster.done(&["ask", "victim/worker", "still mine"]).trim(),
+                "still mine"
+            );
+            cluster.done(&["restart", "victim/worker"]);
+        }
+    }
+}
+
+const ORDINARY_PROGRAM: &str = r#"
+import multiprocessing, os, sqlite3, subprocess, tempfile
+assert os.environ['WORD'] == 'swordfish'
+with sqlite3.connect(os.path.expanduser('~/rows.db')) as rows:
+    rows.execute('pragma journal_mode = wal')
+    rows.execute('create table if not exists numbers (n)')
+with multiprocessing.Manager() as manager, multiprocessing.Pool(2) as pool:
+    assert list(manager.list(pool.map(abs, [-1, -2]))) == [1, 2]
+os.rename(tempfile.mkstemp()[1], 'renamed')
+open('renamed', 'w').truncate(5)
+os.makedirs(os.environ['TMPDIR'] + '/closed/deep')
+os.chmod(os.environ['TMPDIR'] + '/closed', 0o500)
+open('/dev/stdout', 'w').write(open('/etc/passwd').read(4) + ' ' + os.environ['TMPDIR'] + ' ')
+print(subprocess.check_output(['pando', 'ask', '/t/echo', 'answered'], text=True))
+"#;
+
+#[tokio::test]
+async fn a_confined_child_uses_its_folders_and_the_machine_and_its_tmpdir_ends_with_its_run() {
+    if !can_run() {
+        return;
+    }
+    let (mut cluster, outside) = without_root().await;
+    let job = format!(
+        "id = 'job'\njob = true\ncommand = {}\nenv.WORD.file = {:?}",
+        json!([PYTHON, "-c", ORDINARY_PROGRAM]),
+        outside.path().join("secrets/word")
+    );
+    let own = format!("id = 'own'\n{SLEEPS}\nenv.TMPDIR = '/var/tmp'\nenv_file = 'vars'\nfiles = ['vars']");
+    spec_file(&cluster, "vars", "HOME=/from/file");
+    let spec = tree(&[
+        "id = 'echo'\nmailbox = {}\ncommand = ['pando', 'work', '--', 'cat']",
+        &job,
+        &own,
+    ]);
+    apply(&cluster, &spec, "--wait").with_code(0);
+    let logs = shows(&cluster, "logs t/job", "answered").await;
+    let temporary = Path::new(logs.split(' ').find(|word| word.ends_with("-tmp")).unwrap());
+    wait_until("the deletion", SOON, async || temporary.exists(), |exists| !exists).await;
+    assert!(cluster.node("n1").data().join("work/t/job/.home/rows.db").exists());
+    assert_eq!(variable(&cluster, "/t/own", "TMPDIR").await.unwrap(), "/var/tmp");
+    assert_eq!(variable(&cluster, "/t/own", "HOME").await.unwrap(), "/from/file");
+}
+
+#[tokio::test]
+async fn checks_spawned_children_and_exec_follow_the_rule_of_their_child_but_a_task_does_not() {
+    if !can_run() {
+        return;
+    }
+    let mut cluster = reported(one_node().await).await;
+    let key = key_of(&cluster, "n1");
+    let is_hidden = format!("! cat {key} && touch ~/seen $TMPDIR/seen");
+    let spec = tree(&[
+        &format!("id = 'a'\n{SLEEPS}\nready.exec = ['sh', '-c', '{is_hidden}']"),
+        &format!("id = 'open'\n{SLEEPS}\nconfine = false\nready.exec = ['cat', '{key}']"),
+        &format!("id = 'each'\nmax_children = 1\ncommand = ['sh', '-c', '{is_hidden} && echo hidden; sleep 999']"),
+    ]);
+    apply(&cluster, &spec, "--wait").with_code(0);
+    cluster.done(&["spawn", "t/each", "one"]);
+    shows(&cluster, "logs t/each/one", "hidden").await;
+    let home = exec(&cluster, "t/a", &format!("{is_hidden} && echo ~"))
+        .with_code(0)
+        .stdout;
+    assert_eq!(Path::new(home.trim()), cluster.node("n1").data().join("work/t/a/.home"));
+    exec(&cluster, "t/open", &format!("cat {key} && test -z \"$TMPDIR\"")).with_code(0);
+    cluster.done(&["run", "--", "cat", &key]);
+
+    // A link that the child plants must not become the own folder of a later child.
+    exec(&cluster, "t/a", "ln -s / 0").with_code(0);
+    apply(&cluster, &tree(&[&format!("id = 'a'\ncount = 1\n{SLEEPS}")]), "").with_code(0);
+    shows(&cluster, "explain t/a", "is a file or a symbolic link").await;
+}
+
+#[tokio::test]
+async fn a_denied_permission_names_the_key_and_a_changed_home_gets_a_warning() {
+    if !can_run() {
+        return;
+    }
+    let cluster = reported(one_node().await).await;
+    let reads = format!("id = 'a'\njob = true\ncommand = ['cat', '{}']", key_of(&cluster, "n1"));
+    let failed = apply(&cluster, &tree(&[&reads]), "--wait").with_code(1);
+    assert!(failed.stderr.contains("set confine = false"), "{failed:#?}");
+    shows(&cluster, "explain t/a", "set confine = false").await;
+
+    let unconfined = tree(&["id = 'a'\njob = true\nconfine = false\ncommand = ['/etc/passwd']"]);
+    let failed = apply(&cluster, &unconfined, "--wait").with_code(1);
+    assert!(
+        failed.stderr.contains("Permission denied") && !failed.stderr.contains("set confine"),
+        "{failed:#?}"
+    );
+    assert!(
+        failed.stderr.contains("the HOME of /t/a is no longer .home"),
+        "{failed:#?}"
+    );
+    assert!(!cluster.done(&["explain", "t/a"]).contains("confine"));
+
+    let pool = |keys: &str| tree(&[&format!("id = 'web'\ncount = 2\nupdate = false\n{SLEEPS}\n{keys}")]);
+    apply(&cluster, &pool("confine = false"), "--wait").with_code(0);
+    for (keys, warns) in [("", true), ("env.HOME = '/srv'", false), ("user = 'nobody'", false)] {
+        spec_file(&cluster, "t.toml", &pool(keys));
+        let ran = pando(&cluster, "diff t.toml").with_code(0);
+        assert!(
+            ran.stdout.contains("restarted (") && ran.stdout.contains("confine"),
+            "{ran:#?}"
+        );
+        assert_eq!(
+            ran.stderr.contains("the HOME of /t/web becomes .home"),
+            warns,
+            "{ran:#?}"
+        );
+    }
+    assert!(
+        apply(&cluster, &pool(""), "--wait")
+            .stderr
+            .contains("the HOME of /t/web becomes")
+    );
+    assert!(
+        !apply(&cluster, &pool("confine = true"), "--wait")
+            .stderr
+            .contains("HOME")
+    );
+}
+
+#[tokio::test]
+async fn a_node_without_landlock_runs_only_children_that_allow_it_and_says_why() {
+    if !can_run() {
+        return;
+    }
+    let cluster = Cluster::with(Options {
+        voters: 1,
+        prefix: |_| {
+            [PYTHON, "-c", include_str!("../fixtures/without-landlock.py")]
+                .map(String::from)
+                .into()
+        },
+        ..Options::default()
+    });
+    let mut cluster = reported(cluster.await).await;
+    let spec = tree(&[
+        &format!("id = 'a'\n{SLEEPS}"),
+        &format!("id = 'strict'\nconfine = true\n{SLEEPS}"),
+    ]);
+    let warned = apply(&cluster, &spec, "").with_code(0).stderr;
+    assert!(
+        warned.contains("/t/a will not be confined on n1, because its kernel lacks Landlock"),
+        "{warned}"
+    );
+    assert!(warned.contains("/t/strict cannot run"), "{warned}");
+    shows(&cluster, "node limits", "lacks Landlock").await;
+    shows(
+        &cluster,
+        "explain t/a",
+        "it is not confined, because n1 cannot confine children (its kernel",
+    )
+    .await;
+    shows(&cluster, "explain t/strict", "n1 cannot confine children (its kernel").await;
+    cluster.whole("/t/a").await;
+    let key = key_of(&cluster, "n1");
+    let folders = exec(
+        &cluster,
+        "t/a",
+        &format!("cat {key} >~/copy && cp ~/copy $TMPDIR && echo ~ $TMPDIR"),
+    );
+    assert!(folders.with_code(0).stdout.contains("/.home /"));
+
+    let voters = cluster.named(&["n1"]);
+    cluster.add_agent("n2", &voters, &[]);
+    cluster.whole("/t").await;
+    assert_eq!(cluster.home("/t/strict").await, "n2");
+}
+
+#[tokio::test]
+async fn a_node_that_runs_as_root_gives_confined_children_its_account_or_is_named_in_a_warning() {
+    if !is_root() {
+        return needs::skip("only root can change the user");
+    }
+    if !can_run() {
+        return;
+    }
+    let mut cluster = reported(one_node().await).await;
+    fs::set_permissions(cluster.folder(), Permissions::from_mode(0o700)).unwrap();
+    let worker = format!(
+        "command = ['{PYTHON}', '-c', {:?}]",
+        include_str!("../../examples/workers/worker.py")
+    );
+    let spec = tree(&[
+        &format!("id = 'a'\nmailbox = {{}}\n{worker}"),
+        &format!("id = 'own'\nuser = 'daemon'\n{SLEEPS}"),
+        &format!("id = 'open'\nconfine = false\n{SLEEPS}"),
+    ]);
+    let warned = apply(&cluster, &spec, "--wait").with_code(0).stderr;
+    assert!(warned.contains("warning: /t/a will run as root on n1"), "{warned}");
+    // The user cannot reach the data folder so far.
+    let outside = PathBuf::from(variable(&cluster, "/t/own", "TMPDIR").await.unwrap());
+    assert_eq!(
+        (outside.parent().unwrap(), outside.metadata().unwrap().uid()),
+        ("/tmp".as_ref(), 1)
+    );
+
+    cluster.stop();
+    fs::set_permissions(cluster.folder(), Permissions::from_mode(0o711)).unwrap();
+    cluster.node("n1").set_flag("--child-user=nobody");
+    cluster.node("n1").start();
+    cluster.all_up().await;
+    cluster.whole("/t").await;
+    wait_until("the deletion", SOON, async || outside.exists(), |exists| !exists).await;
+    assert!(!apply(&cluster, &spec, "").with_code(0).stderr.contains("root"));
+    assert_eq!(cluster.done(&["ask", "t/a", "x"]).trim(), "handled x");
+    let script = "touch $TMPDIR/x && id -un && stat -c '%U %a' $TMPDIR && basename ~";
+    assert_eq!(
+        exec(&cluster, "t/a", &format!("touch ~/x && {script}")).stdout,
+        "nobody\nnobody 700\n.home\n"
+    );
+    assert_eq!(exec(&cluster, "t/own", script).stdout, "daemon\ndaemon 700\nsbin\n");
+    assert_eq!(exec(&cluster, "t/open", "id -un").stdout, "root\n");
+}
+
+#[test]
+fn a_node_refuses_a_folder_that_it_cannot_hide_and_an_unknown_account() {
+    for (flag, why) in [
+        ("--hide=/etc/ssl/..", "Pando hides nothing in it"),
+        ("--hide=/", "Pando hides nothing in it"),
+        ("--hide=/usr,/no/such/folder", "create that folder"),
+        ("--child-user=no-such-user", "there is no user"),
+    ] {
+        let ran = Ran::of(&Command::new(new_program()).args(["check", flag]).output().unwrap()).with_code(2);
+        assert!(ran.stderr.contains(why), "{ran:#?}");
+    }
+}
+
+const ASKS_DEV: &str = r#"
+import os, socket, sys
+peer = socket.socket(socket.AF_UNIX)
+peer.connect(f'/proc/self/fd/{os.open(sys.argv[1], os.O_PATH)}/dev.sock')
+peer.sendall(b'{"start": "n1"}\n')
+assert b'runs already' in peer.recv(999)
+"#;
+
+#[test]
+fn pando_dev_confines_only_children_that_require_it_unless_it_has_the_flag() {
+    if !can_run() {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    // The path of a socket in a temporary folder below this one would be too long.
+    let data = format!("{}/a,{}", folder.display(), "long".repeat(20));
+    fs::write(folder.join("asks.py"), ASKS_DEV).unwrap();
+    let children = [
+        format!("id = 'a'\n{SLEEPS}"),
+        format!("id = 'strict'\nconfine = true\n{SLEEPS}"),
+    ];
+    fs::write(folder.join("t.toml"), tree(&[&children[0], &children[1]])).unwrap();
+    for flag in ["", " --confine"] {
+        let mut dev = Dev::with_timers(folder, &format!("dev --nodes 1 --data {data}{flag}"), Timers::PATIENT);
+        let apply = || run(folder, "apply t.toml --wait");
+        let applied = pando_tests::wait::wait_until_blocking("the rules", SOON, apply, |ran| ran.code == Some(0));
+        assert!(
+            !flag.is_empty() || !applied.stderr.contains("warning: /t/a"),
+            "{applied:#?}"
+        );
+        for (child, is_confined) in [("a", !flag.is_empty()), ("strict", true)] {
+            let works = |command: &str| run(folder, &format!("exec t/{child} -- {command}")).code == Some(0);
+            assert_eq!(works(&format!("cat {data}/identities/admin/key.pem")), !is_confined);
+            assert_eq!(
+                works(&format!("{PYTHON} {}/asks.py {data}", folder.display())),
+                !is_confined
+            );
+            let temporary = run(folder, &format!("exec t/{child} -- printenv TMPDIR")).stdout;
+            assert_eq!((2..66).contains(&temporary.len()), is_confined, "{temporary}");
+            assert!(works("mktemp --dry-run") && (!is_confined || works("mktemp")));
+        }
+        dev.interrupt(folder);
+    }
+}
+
+#[tokio::test]
+async fn a_node_goes_on_confining_after_an_upgrade_in_place() {
+    if !can_run() {
+        return;
+    }
+    let (installation, cluster) = Installation::with_cluster(1, 0).await;
+    let key = key_of(&cluster, "n1");
+    let check =
+        format!("alive = {{ exec = ['sh', '-c', '! cat {key} && touch checked'], every = '100ms', timeout = '30s' }}");
+    cluster
+        .bring_up(&tree(&[&format!("id = 'a'\nconfine = true\n{SLEEPS}\n{check}")]))
+        .await;
+    let before = cluster.row("/t/a").await.pid;
+    installation.install(&new_program());
+    cluster.done(&["node", "upgrade", "n1"]);
+    let script = format!("! cat {key} && rm -f checked && until test -e checked; do sleep 0.1; done");
+    exec(&cluster, "t/a", &script).with_code(0);
+    assert_eq!(cluster.row("/t/a").await.pid, before);
+    assert!(Path::new(&variable_of(before.unwrap(), "TMPDIR").unwrap()).is_dir());
+}
+
+#[tokio::test]
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn a_node_with_a_guard_from_release_0_9_confines_only_after_its_restart_and_says_so() {
+    let options = Options {
+        voters: 1,
+        program: Some(programs::of_release("0.9").join("pando-node")),
+        ..Options::default()
+    };
+    let (installation, cluster) = Installation::with_options(options).await;
+    fs::set_permissions(cluster.folder(), Permissions::from_mode(0o711)).unwrap();
+    cluster
+        .bring_up(&format!("name = 'old'\n[[children]]\nid = 'a'\n{SLEEPS}"))
+        .await;
+    let before = cluster.row("/old/a").await.pid;
+    installation.install(&new_program());
+    cluster.done(&["node", "upgrade", "n1"]);
+    shows(&cluster, "node limits", "pando node upgrade n1 --restart").await;
+    let spec = tree(&[
+        &format!("id = 'a'\n{SLEEPS}"),
+        &format!("id = 'b'\nuser = 'nobody'\n{SLEEPS}"),
+    ]);
+    let warned = apply(&cluster, &spec, "--wait").with_code(0).stderr;
+    assert!(
+        warned.contains("will not be confined on n1, because its guard"),
+        "{warned}"
+    );
+    let reads = format!("touch ~/x $TMPDIR/x && basename ~ && cat {}", key_of(&cluster, "n1"));
+    assert!(exec(&cluster, "t/a", &reads).with_code(0).stdout.starts_with(".home"));
+    exec(&cluster, "t/b", "touch ${TMPDIR:?}/x").with_code(0);
+    assert_eq!(cluster.row("/old/a").await.pid, before);
+
+    cluster.done(&["node", "upgrade", "n1", "--restart"]);
+    cluster.whole("/t").await;
+    assert!(
+        exec(&cluster, "t/a", &reads)
+            .with_code(1)
+            .stderr
+            .contains("Permission denied")
+    );
+    assert!(!cluster.done(&["node", "limits"]).contains("guard"));
+}
