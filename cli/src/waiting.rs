@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use pando_protocol::deploy::Deployment;
 use pando_protocol::ids::Path;
-use pando_protocol::message::Settled;
+use pando_protocol::message::{Freshness, Settled};
 use pando_protocol::readiness::{DeployWatch, ReadinessVerdict, ReadinessWatch};
 use pando_protocol::sentences;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -148,7 +148,7 @@ pub async fn until_all_whole(
                 None => format!("{tree} no longer exists\n"),
                 Some(read) if !read.view.confirmed => return Ok(WaitProgress::Unsure(unconfirmed(&read.view))),
                 Some(read) => match watch.judge(started.elapsed(), &read.value.settled) {
-                    ReadinessVerdict::Ready => whole(tree, &read.value.settled),
+                    ReadinessVerdict::Ready => describe_whole(connection, tree, &read.value.settled).await,
                     ReadinessVerdict::NotYet(seen) => {
                         if missing.is_none() {
                             missing = Some(format!("{tree}: {seen}"));
@@ -257,11 +257,22 @@ impl WaitLimit {
 /// Says that a path is whole, and names its children that have no readiness check.
 pub async fn report_whole(connection: &Connection, path: &Path, settled: &Settled) -> Result<(), Failure> {
     unchecked::look_up(connection, path, settled).await;
-    output::emit(&whole(path, settled))
+    output::emit(&describe_whole(connection, path, settled).await)
+}
+
+/// Says in a sentence that a path is whole. Only its row tells sleeping workers from stopped ones.
+pub async fn describe_whole(connection: &Connection, path: &Path, settled: &Settled) -> String {
+    if settled.configured == 0
+        && let Some(read) = look_briefly(connection.explain(path.clone(), Freshness::Linearizable)).await
+        && let asleep @ 1.. = read.value.row.asleep()
+    {
+        return format!("{path} is whole: {} asleep\n", human::count(asleep.into(), "worker"));
+    }
+    whole(path, settled)
 }
 
 /// What a path that is whole is, in a sentence. What is stopped lacks nothing, and runs nothing.
-pub fn whole(path: &Path, settled: &Settled) -> String {
+fn whole(path: &Path, settled: &Settled) -> String {
     match settled.configured {
         0 if settled.can_spawn => format!("{path} is whole: nothing runs until `pando spawn` starts a child\n"),
         0 => format!(

@@ -297,6 +297,7 @@ fn messages_between_nodes(golden: &mut Golden) {
         limits,
     });
     let live = LiveRun {
+        asleep: 0,
         status: Some("busy".into()),
         reloading: true,
         stopping: false,

@@ -44,6 +44,7 @@ mod roles;
 mod service_clients;
 mod setup;
 mod site_upgrade;
+mod sleep;
 mod task_streams;
 mod teams;
 mod top;

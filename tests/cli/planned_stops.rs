@@ -16,7 +16,7 @@ use super::{apply_with_mailboxes, one_node, pando, spec_file};
 const PROGRAM: &str = r#"
 import os, time, pando
 def handle(message):
-    with open("began-" + message.text, "a") as lines:
+    with open("notes/began-" + message.text, "a") as lines:
         lines.write(os.environ["PANDO_PATH"] + "\n")
     while not os.path.exists("end-" + message.text):
         if message.text != "hang":
@@ -31,6 +31,8 @@ const NO_GRACE: &str = "shutdown = '10ms'";
 fn write_spec(cluster: &Cluster, keys: &str) {
     let (folder, library) = (cluster.folder(), repository().join("protocol/python"));
     let child = format!("id = 'w'\ncommand = ['python3', 'program']\ncwd = {folder:?}\nenv.PYTHONPATH = {library:?}");
+    // A confined child can make no file in the folder above the data of the nodes.
+    std::fs::create_dir_all(folder.join("notes")).unwrap();
     spec_file(cluster, "program", PROGRAM);
     let text = format!("edition = 4\nname = 't'\n[[children]]\n{child}\n{keys}");
     spec_file(cluster, "t.toml", &text);
@@ -48,7 +50,7 @@ fn begin(cluster: &Cluster, name: &str) -> String {
 }
 
 fn until_begun(cluster: &Cluster, name: &str, times: usize) -> String {
-    let began = || read(cluster, &format!("began-{name}"));
+    let began = || read(cluster, &format!("notes/began-{name}"));
     wait_until_blocking("the message to begin", SOON * 4, began, |text| {
         text.lines().count() >= times
     })
@@ -78,7 +80,7 @@ fn outlasts(cluster: &Cluster, words: &[&str], name: &str, messages: &[&str]) ->
         assert!(text.contains(&format!("message {name}")), "{text}");
     }
     for message in messages {
-        assert_eq!(read(cluster, &format!("began-{message}")).lines().count(), 1);
+        assert_eq!(read(cluster, &format!("notes/began-{message}")).lines().count(), 1);
     }
     text
 }

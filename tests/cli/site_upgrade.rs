@@ -88,14 +88,8 @@ async fn upgrade_site(release: &str, edition: u32) {
 
     std::fs::write(cluster.folder().join("site.toml"), site(release, edition + 1, database)).unwrap();
     cluster.done(&["apply", "site.toml", "--wait"]);
-    // Only edition 3 changes a default of the database, which therefore restarts once.
-    let after = if edition + 1 == 3 {
-        cluster.runs_anew("/site/db", &before).await
-    } else {
-        let after = cluster.row("/site/db").await;
-        assert_eq!(after.pid, before.pid);
-        after
-    };
+    // Edition 3 changes the `on_disconnect` of the database, and edition 4 confines it. So it restarts once.
+    let after = cluster.runs_anew("/site/db", &before).await;
     assert_eq!((&after.node, after.restarts), (&before.node, 0));
     wait_for_further_rows(database).await;
 

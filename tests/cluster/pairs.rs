@@ -4,7 +4,7 @@
 use pando_node_api::problems::{Observations, ProblemMemory};
 use pando_protocol::problem::{Problem, Severity};
 use pando_rules_harness::rules::application::Application;
-use pando_rules_harness::rules::pairs::{Action, cases, deployed};
+use pando_rules_harness::rules::pairs::{Action, SLEEPS, cases, deployed};
 use pando_rules_harness::rules::specs::path;
 use pando_supervision::Command;
 
@@ -23,7 +23,16 @@ fn problems(app: &mut Application, memory: &ProblemMemory) -> Vec<Problem> {
 
 #[test]
 fn no_problem_is_left_after_any_pair_of_a_trouble_and_an_action() {
-    let start = deployed(true);
+    play_all(SLEEPS[0]);
+}
+
+#[test]
+fn no_problem_is_left_either_if_the_queue_workers_sleep() {
+    play_all(SLEEPS[2]);
+}
+
+fn play_all(sleep: &'static str) {
+    let start = deployed(sleep, true);
     let mut left = Vec::new();
     for case in cases().into_iter().filter(|case| case.1 != Action::BrokenDeploy) {
         let (mut app, memory) = (start.clone(), ProblemMemory::default());

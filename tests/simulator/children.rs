@@ -17,7 +17,8 @@ use crate::clients::{CRASHER, MAILBOX};
 use crate::ground_truth::{Crash, GroundTruth};
 use crate::keys::ECHO;
 use crate::parts::{
-    BYSTANDER, FRAGILE, JOB, KEPT, MEMBER, NEEDY, NEEDY_JOB, PATIENT, PINNED, SIBLING, STAYING, TASK_WORKER, WEB,
+    BROKEN_WORKER, BYSTANDER, FRAGILE, JOB, KEPT, MEMBER, NEEDY, NEEDY_JOB, PATIENT, PINNED, SIBLING, STAYING,
+    TASK_WORKER, WEB,
 };
 use crate::surroundings::trace;
 use crate::triggers::{self, Trigger};
@@ -77,7 +78,7 @@ impl Child {
             began: now,
             ready_at: if program == WEB { now + after } else { now },
             end: match program.as_str() {
-                CRASHER => Some((now + after, EndedHow::Code(1), false)),
+                CRASHER | BROKEN_WORKER => Some((now + after, EndedHow::Code(1), false)),
                 JOB | NEEDY_JOB => Some((now + after, EndedHow::Code(0), false)),
                 _ => None,
             },
@@ -95,6 +96,7 @@ impl Child {
             .confinement
             .worker_socket
             .as_deref()
+            .filter(|_| child.program != BROKEN_WORKER)
             .and_then(WorkerSocket::connect);
         match child.program.as_str() {
             TASK_WORKER => child.tasks = socket.map(|socket| TaskWorker::start(socket, &order.command)),
@@ -111,7 +113,7 @@ impl Child {
 
     /// Whether its policy is drawn, so that `workload` decides whether it must run.
     pub fn has_drawn_policy(&self) -> bool {
-        [TASK_WORKER, FRAGILE, BYSTANDER, SIBLING, PINNED].contains(&self.program.as_str())
+        [TASK_WORKER, FRAGILE, BYSTANDER, SIBLING, PINNED, BROKEN_WORKER].contains(&self.program.as_str())
     }
 
     /// Whether it is ready, even if it will end.
@@ -186,6 +188,7 @@ impl Child {
 
     fn report(&self, event: ProgramEvent, truth: &mut GroundTruth) {
         truth.reports.push(Report {
+            path: self.path.clone(),
             session: self.session,
             is_ending: !self.is_steady() || self.tasks.as_ref().is_some_and(TaskWorker::is_stopping),
             event,

@@ -32,6 +32,8 @@ pub const BYSTANDER: &str = "bystander";
 pub const SIBLING: &str = "sibling";
 /// The program that only one node may run.
 pub const PINNED: &str = "pinned";
+/// The program of a worker that crashes before it connects.
+pub const BROKEN_WORKER: &str = "broken-worker";
 /// The program and the mailbox of the tasks.
 pub const TASK_WORKER: &str = "task-worker";
 pub const TASKS: &str = "/tasks/worker";
@@ -92,6 +94,12 @@ pub enum Part {
     Tasks,
     /// With `tasks`, the workers have a time to finish, and the operator restarts or scales them during a long task.
     Finishing,
+    /// With `tasks`, the workers have the key `sleep`.
+    Sleep,
+    /// With `tasks`, the mailbox has a rate.
+    Rate,
+    /// A pool with `sleep` and a backlog, whose program never gets ready.
+    BrokenPool,
     /// A tree with a drawn policy, whose child crashes while its database is away.
     Failing,
     /// A child that only one node may run.
@@ -146,12 +154,15 @@ pub fn draw(seed: u64) -> BTreeSet<Part> {
     parts.extend((random.percent(8) && parts.contains(&Problems)).then_some(Calm));
     parts.extend(random.percent(40).then_some(Edition4));
     parts.extend((random.percent(50) && parts.contains(&Tasks)).then_some(Finishing));
+    parts.extend((random.percent(50) && parts.contains(&Tasks)).then_some(Sleep));
+    parts.extend((random.percent(30) && parts.contains(&Tasks)).then_some(Rate));
+    parts.extend(random.percent(15).then_some(BrokenPool));
     parts
 }
 
 /// Whether a program may rightly stay down although a healthy node is free.
 pub fn may_stay_down(program: &str) -> bool {
-    [CRASHER, NEEDY, FRAGILE, SIBLING, PINNED].contains(&program)
+    [CRASHER, NEEDY, FRAGILE, SIBLING, PINNED, BROKEN_WORKER].contains(&program)
 }
 
 /// Draws the milliseconds in which the outside dependency is away. The faults of the run last until `end`.

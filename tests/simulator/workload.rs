@@ -10,6 +10,7 @@ pub mod finishing;
 mod outcomes;
 mod policies;
 pub mod problems;
+pub mod sleep;
 pub mod task_worker;
 mod tasks;
 
@@ -35,6 +36,7 @@ use crate::surroundings::{now, trace};
 /// What a played program of this workload has done.
 #[derive(Debug)]
 pub struct Report {
+    pub path: String,
     pub session: SessionId,
     /// Whether the program had been told to stop, or was being killed.
     pub is_ending: bool,
@@ -62,6 +64,7 @@ pub struct Workload {
     failing: Option<FailingTree>,
     /// The only machine that may run the program `pinned`.
     pinned: Option<usize>,
+    has_broken_pool: bool,
     pub problems: Option<Problems>,
     /// The entry of the state that was checked last.
     checked: u64,
@@ -76,6 +79,12 @@ impl Workload {
         if setup.has(Part::Finishing) {
             mail.draw_finishing(&mut Random::new(seed, 43), end);
         }
+        if setup.has(Part::Sleep) {
+            mail.draw_sleep(&mut Random::new(seed, 44));
+        }
+        if setup.has(Part::Rate) {
+            mail.draw_rate(&mut Random::new(seed, 45));
+        }
         let budget = BudgetPolicy::draw(&mut random);
         let pinned = random.within(0..setup.machines.len() as u64) as usize;
         let begin = random.within(0..end / 3);
@@ -85,6 +94,7 @@ impl Workload {
             let text = match part {
                 Part::Tasks => Some(mail.spec()),
                 Part::Failing => Some(budget.spec()),
+                Part::BrokenPool => Some(sleep::broken_spec()),
                 Part::Pinned => Some(pinned_spec(pinned)),
                 _ => part.spec(setup.web_start_ms),
             };
@@ -112,6 +122,7 @@ impl Workload {
                 .has(Part::Tasks)
                 .then(|| Tasks::new(mail, Random::new(seed, 41), end)),
             failing: setup.has(Part::Failing).then(|| FailingTree::new(budget)),
+            has_broken_pool: setup.has(Part::BrokenPool),
             pinned: setup.has(Part::Pinned).then_some(pinned),
             problems: setup.has(Part::Problems).then(|| Problems::new(setup)),
             checked: 0,
@@ -145,11 +156,15 @@ impl Workload {
         if let Some(tasks) = &mut self.tasks {
             tasks.send(time, clients);
         }
+        if self.has_broken_pool && time.is_multiple_of(5_000) {
+            sleep::fill_broken_pool(clients);
+        }
     }
 
     pub fn check(&mut self, applied: u64, cluster: &Cluster, charges: &Charges, truth: &mut GroundTruth) {
         if std::mem::replace(&mut self.checked, applied) != applied {
             truth.stored.note(cluster);
+            sleep::check_broken_pool(cluster);
             if let Some(tasks) = &mut self.tasks {
                 tasks.check_state(cluster);
             }

@@ -36,6 +36,7 @@ use crate::starved_leader::StarvedLeader;
 use crate::surroundings::{Played, PlayedDisk, now, shared, trace};
 use crate::workload::Workload;
 use crate::workload::finishing::is_stopped_as_planned;
+use crate::workload::sleep::goes_to_sleep;
 use crate::{c_library, planned};
 
 /// A client sends a message this often while the faults last.
@@ -205,6 +206,7 @@ impl World {
                 && !planned::was_just_drained(cluster, self.machines[*machine].name())
                 && !planned::is_stopped_for_planned_work(cluster, path)
                 && !planned::is_stopped_for_drain(cluster, path)
+                && !goes_to_sleep(cluster, &path.parse().expect("a path"))
                 && !is_stopped_as_planned(cluster, &path.parse().expect("a path"))
         });
         self.availability

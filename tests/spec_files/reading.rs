@@ -207,6 +207,8 @@ fn orders() -> ChildSpec {
         hold_failed_keys: false,
         keep_results: Duration::ZERO,
         finish_within: Duration::ZERO,
+        rate: None,
+        sleep: None,
         on_dead_letter: None,
         max_crashes: None,
     };

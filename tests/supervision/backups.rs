@@ -368,6 +368,16 @@ fn a_new_tree_or_ten_idle_minutes_end_an_unfinished_restore() {
     assert_eq!((world.sim.cluster.restore, idle.sim.cluster.restore), (None, None));
 }
 
+/// A new cluster that has only this tree of the backup. The tree is stopped.
+pub fn restored_tree(state: &Cluster, tree: &str) -> World {
+    let mut world = empty();
+    world.advance(Duration::from_secs(10_000));
+    for step in tree_steps(state, tree) {
+        take(&mut world, 7, &step).unwrap();
+    }
+    world
+}
+
 fn tree_steps(state: &Cluster, tree: &str) -> Vec<RestoreAction> {
     let step = |action| match action {
         RestoreAction::Begin(summary) => TreeStep::Begin {

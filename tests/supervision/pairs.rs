@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use pando_rules_harness::rules::application::TICK;
-use pando_rules_harness::rules::pairs::{Action, Case, Moment, Trouble, cases, deployed};
+use pando_rules_harness::rules::pairs::{Action, Case, Moment, SLEEPS, Trouble, cases, deployed};
 
-fn play(cases: &[Case], skips_checks: bool) {
-    let start = deployed(skips_checks);
+fn play(cases: &[Case], sleep: &'static str, skips_checks: bool) {
+    let start = deployed(sleep, skips_checks);
     let failures = Vec::from_iter(
         cases
             .iter()
@@ -20,7 +20,14 @@ fn play(cases: &[Case], skips_checks: bool) {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn the_application_recovers_by_itself_from_each_fault_combined_with_each_operator_action() {
-    play(&cases(), false);
+    play(&cases(), "", false);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
+fn the_application_also_recovers_if_its_queue_workers_sleep() {
+    play(&cases(), SLEEPS[1], true);
+    play(&cases(), SLEEPS[2], false);
 }
 
 #[test]
@@ -28,13 +35,14 @@ fn the_application_recovers_by_itself_from_a_deploy_during_a_short_outage() {
     let actions = [Action::Deploy, Action::BrokenDeploy];
     play(
         &actions.map(|action| Case(Trouble::ShortOutage, action, Moment::During)),
+        "",
         true,
     );
 }
 
 #[test]
 fn a_site_with_a_flapping_dependency_answers_for_most_of_the_time_that_the_dependency_is_up() {
-    let mut app = deployed(true);
+    let mut app = deployed("", true);
     let (mut there, mut answered) = (0, 0);
     let mut time = Duration::ZERO;
     while time < Duration::from_secs(600) {

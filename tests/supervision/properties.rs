@@ -352,6 +352,12 @@ fn random_sequences_with_finishing_workers_break_no_rule_and_heal() {
     sequences_reach([EventKind::NodeDrained], pando_rules_harness::rules::finishing::run);
 }
 
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
+fn random_sequences_with_sleeping_workers_break_no_rule_and_heal() {
+    sequences_reach([EventKind::UpdateFinished], pando_rules_harness::rules::sleep::run);
+}
+
 fn sequences_reach<const N: usize>(kinds: [EventKind; N], run: fn(u64, usize) -> Result<Sim, String>) {
     let (first, count) = SEQUENCES_OF_A_FEATURE.seeds();
     let (mut reached, mut failures) = (kinds.map(|kind| (kind, 0)), Vec::new());

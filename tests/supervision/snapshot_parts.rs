@@ -203,6 +203,7 @@ fn full_mailbox(deliveries: u32) -> Mailbox {
     };
     let mut worker = |at: &Path| Worker {
         run: Some(WorkerRun {
+            idle_since: None,
             incarnation: Incarnation(u64::MAX),
             node: name(),
             session: SessionId(1),

@@ -6,15 +6,18 @@ use pando_protocol::cause::Exit;
 use pando_protocol::deploy::Deployment;
 use pando_protocol::golden::Golden;
 use pando_protocol::ids::{Incarnation, Path, SessionId};
+use pando_protocol::live::LiveRun;
 use pando_protocol::mail::{
     Cancellation, DeathKind, ErrorCounts, Letters, MessageFilter, MessageStage, MessageStatus, Purgeable, Requester,
 };
 use pando_protocol::message::{Change, Found, MailChanged, Query};
 use pando_protocol::session::LeaderWord;
-use pando_protocol::spec::MailboxSpec;
+use pando_protocol::spec::{MailboxSpec, SleepSpec};
 use pando_supervision::Command;
-use pando_supervision::cluster::{Finishing, Run, Session, Supervisor};
-use pando_supervision::mail::{Content, FailureRecord, KeptResult, MessageEnd, MessageLabel, SenderId};
+use pando_supervision::cluster::{DownReason, Finishing, Process, Run, Session, StopReason, Supervisor};
+use pando_supervision::mail::{
+    Content, FailureRecord, KeptResult, Mailbox, MessageEnd, MessageLabel, RateTurns, SenderId, WorkerRun,
+};
 use pando_supervision::parts::Part;
 use pando_supervision::state::event_facts::EventFacts;
 
@@ -48,6 +51,7 @@ pub fn compare(golden: &mut Golden) {
         &[line(1040, |of: Exit| of.hangs, vec![(300, "it hung".into())])],
     );
     planned_stops(golden);
+    sleep_and_rates(golden);
     let part = |end| {
         let result = KeptResult {
             content: Content::new("hello".into(), MessageLabel::default(), TIME, 2),
@@ -101,6 +105,26 @@ fn planned_stops(golden: &mut Golden) {
             runs: [(Incarnation(7), TIME)].into(),
         }],
     );
+}
+
+fn sleep_and_rates(golden: &mut Golden) {
+    let sleep = SleepSpec { after: TIME, keep: 2 };
+    let turns = RateTurns {
+        last: Some(TIME),
+        kept_for: Some(300),
+    };
+    golden.bytes(
+        "SleepFields",
+        &[
+            line(1180, |of: MailboxSpec| of.sleep, Some(sleep)),
+            line(1181, |of: MailboxSpec| of.rate, "20/h".parse().ok()),
+            line(1182, |of: WorkerRun| of.idle_since, Some(TIME)),
+            line(1183, |of: Process| of.was_woken, true),
+            line(1184, |of: Mailbox| of.turns, turns),
+            line(1185, |of: LiveRun| of.asleep, 8),
+        ],
+    );
+    golden.values("VariantsOfSleep", &[(StopReason::Sleep, DownReason::Asleep)]);
 }
 
 fn requests(golden: &mut Golden) {

@@ -10,7 +10,7 @@ use pando_protocol::safe_text::one_line;
 use pando_protocol::view::{AvoidedNode, Explanation, Kind, StartFailure, State, TreeRow};
 
 use crate::commands::node::start_failure;
-use crate::commands::tree::{mailbox_depth, shown_state, style_of};
+use crate::commands::tree::{and_asleep, mailbox_depth, shown_state, style_of};
 use crate::connection::{Reading, with};
 use crate::context::Target;
 use crate::exit::Failure;
@@ -119,8 +119,13 @@ fn headline(row: &TreeRow, health: Health<'_>, colour: bool) -> String {
     if let Some(uptime) = row.uptime_ms {
         text.push_str(&format!(", up {}", human::millis(uptime)));
     }
-    if row.kind == Kind::Supervisor {
-        text.push_str(&format!(", {} of {} ready", row.alive, row.configured));
+    if row.kind == Kind::Supervisor && !row.is_asleep() {
+        text.push_str(&format!(
+            ", {} of {} ready{}",
+            row.alive,
+            row.configured,
+            and_asleep(row)
+        ));
     }
     let word = health.word();
     if word != shown_state(row, health) {

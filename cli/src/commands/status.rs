@@ -9,7 +9,7 @@ use pando_protocol::problem::{Problem, Severity};
 use pando_protocol::safe_text::one_line;
 use pando_protocol::view::{NodeState, State, TreeRow, Verdict};
 
-use crate::commands::tree::{shown_state, style_of};
+use crate::commands::tree::{and_asleep, shown_state, style_of};
 use crate::connection::{Connection, Read, Reading, is_too_old, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
@@ -256,7 +256,7 @@ fn trees_table(trees: &[TreeRow], report: &HealthReport, colour: bool) -> String
             row.path.as_str().into(),
             Cell::styled(health.word(), style_of(health)),
             shown_state(row, health).into(),
-            format!("{} of {}", row.alive, row.configured).into(),
+            format!("{} of {}{}", row.alive, row.configured, and_asleep(row)).into(),
             if row.restart_rate == 0 {
                 "".into()
             } else {

@@ -8,7 +8,7 @@ use pando_protocol::health::HealthScope;
 use pando_protocol::ids::Path;
 #[cfg(test)]
 pub use rows::tests;
-pub use rows::{HEADINGS, cells, mailbox_depth, shown_state, stems, style_of};
+pub use rows::{HEADINGS, and_asleep, cells, mailbox_depth, shown_state, stems, style_of};
 
 use crate::connection::{Reading, with};
 use crate::context::Target;

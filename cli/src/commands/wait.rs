@@ -37,11 +37,12 @@ impl WaitCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, timeout, output } = self;
         let begun = Instant::now();
-        let settled = with(target, async |connection| {
+        let (settled, sentence) = with(target, async |connection| {
             let waited = waiting::until_whole(connection, &path, begun, WaitLimit(timeout)).await;
             let settled = FailedWait::new(connection, &path).explain(waited).await?;
             unchecked::look_up(connection, &path, &settled).await;
-            Ok(settled)
+            let sentence = waiting::describe_whole(connection, &path, &settled).await;
+            Ok((settled, sentence))
         })
         .await?;
         if let Some(why) = &settled.reverted {
@@ -51,7 +52,7 @@ impl WaitCommand {
             ));
         }
         match output {
-            OutputFormat::Table => output::emit(&waiting::whole(&path, &settled)),
+            OutputFormat::Table => output::emit(&sentence),
             OutputFormat::Json => output::emit_json(&settled),
         }
     }

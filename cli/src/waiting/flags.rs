@@ -97,7 +97,7 @@ impl ChangeWait<'_> {
         .await;
         let settled = self.failed(&root, changed).of_spec(fingerprint).explain(waited).await?;
         unchecked::note(self.connection, spec, &root, &settled).await;
-        output::emit(&super::whole(&root, &settled))
+        output::emit(&super::describe_whole(self.connection, &root, &settled).await)
     }
 
     /// Waits until the tree is whole with the spec that a revert has given it, and says so.

@@ -107,7 +107,7 @@ async fn time_of_spec(connection: &Connection, path: &Path) -> Option<u64> {
 }
 
 fn is_missing(row: &TreeRow) -> bool {
-    let is_expected = row.configured > 0 || row.incarnation.is_some();
+    let is_expected = row.configured > 0 || (row.incarnation.is_some() && row.asleep() == 0);
     row.kind == Kind::Process && row.alive == 0 && (is_expected || matches!(row.state, State::Failed | State::Finished))
 }
 

@@ -5,4 +5,5 @@ pub(crate) mod exits;
 mod jobs;
 mod legacy_charges;
 mod liveness;
+mod sleep;
 mod workers;

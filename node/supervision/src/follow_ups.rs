@@ -19,10 +19,33 @@ impl Transition<'_> {
     /// 5. Rolling updates come next, so that a drain or a restart goes first if a pool can spare a worker. Children
     ///    that wait for a dependency, recoveries and the retries of jobs are checked at the same time.
     /// 6. Events about children without a node come last, so that a child that is placed after all causes no event.
-    /// 7. Messages are delivered when the workers no longer change. Delivery starts and stops no child, so it needs no loop.
-    /// 8. Specs are judged by the final state.
+    /// 7. Messages are delivered when the workers no longer change. Delivery starts and stops no child.
+    /// 8. Workers sleep and wake by what is left after the deliveries. If any does, all these steps follow again.
+    /// 9. Specs are judged by the final state.
     pub(crate) fn work_off_agenda(&mut self) {
         self.agenda.begin_working_off();
+        loop {
+            self.advance_members();
+            self.update_index();
+            self.begin_step();
+            self.mail().deliver_changed();
+            if !self.review_sleep() {
+                break;
+            }
+        }
+        self.apply_deferred_charges(); // Only older rules have any, and these charge no budget.
+        self.update_index();
+        self.judge_specs();
+        if cfg!(instrumented) {
+            assert!(
+                self.is_cache_true(),
+                "a colocated child has changed, and the cache was not told"
+            );
+        }
+    }
+
+    /// Does the steps 1 to 6.
+    fn advance_members(&mut self) {
         self.begin_step();
         loop {
             self.follow_nodes();
@@ -47,17 +70,6 @@ impl Transition<'_> {
             }
         }
         self.announce_waiting();
-        self.begin_step();
-        self.mail().deliver_changed();
-        self.apply_deferred_charges(); // Only older rules have any, and these charge no budget.
-        self.update_index();
-        self.judge_specs();
-        if cfg!(instrumented) {
-            assert!(
-                self.is_cache_true(),
-                "a colocated child has changed, and the cache was not told"
-            );
-        }
     }
 
     /// Finds nodes for the children that have just begun to wait for one. If slots were freed, it also tries again for

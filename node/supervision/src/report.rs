@@ -13,6 +13,7 @@ mod ports;
 pub mod reach;
 pub mod recovery;
 pub mod services;
+pub mod sleep;
 mod start_failures;
 pub mod turns;
 mod unproven;

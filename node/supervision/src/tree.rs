@@ -23,6 +23,7 @@ mod reverted_jobs;
 mod rollout_plan;
 pub(crate) mod rollouts;
 mod sick_workers;
+mod sleep;
 mod spares;
 mod spawning;
 mod spec_switch;

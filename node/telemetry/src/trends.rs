@@ -42,6 +42,8 @@ pub enum Metric {
     MachineMemory,
     /// The CPU of a machine, in thousandths of all its cores.
     MachineCpu,
+    /// The awake workers of a mailbox with `sleep`.
+    Awake,
 }
 
 /// What a node has measured at one time.

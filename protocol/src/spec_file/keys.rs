@@ -19,7 +19,7 @@ use crate::types::spec::{
     Attempts, AutoShutdown, Backoff, CheckHeaders, CheckOptions, ChildSpec, Command, Confine, ExitAction, Intensity,
     IpNetwork, MAX_ATTEMPTS, MAX_FACTOR, MAX_JITTER, MAX_MAX_RESTARTS, MAX_MESSAGES, MAX_PREFETCH, MailboxSpec, Missed,
     NetworkCheck, Otherwise, Place, ProcessSpec, ProxyProtocol, Recover, RecoverPace, ResourceLimits, Restart, RunAs,
-    ScheduleSpec, ServiceSpec, Strategy, UpdatePolicy, WhenSpent,
+    ScheduleSpec, ServiceSpec, SleepSpec, Strategy, UpdatePolicy, WhenSpent,
 };
 
 /// One allowed key of a table in a spec file, with the function that stores its value in a `T`.
@@ -188,6 +188,7 @@ pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
         },
     ),
     (PROCESSES, key!("mailbox" => process.mailbox = mailbox())),
+    (PROCESSES, key!("sleep" => sleep = sleep())),
     (PROCESSES, key!("sends_to" => process.sends_to = dependencies())),
     (
         PROCESSES,
@@ -336,6 +337,7 @@ pub(super) const MAILBOX: &[SpecKey<MailboxSpec>] = &[
     key!("retry_delay" => retry_delay = duration("0s")),
     key!("handling_timeout" => handling_timeout = duration("30s")),
     key!("finish_within" => finish_within = duration("10m")),
+    key!("rate" => rate = delivery_rate()),
     key!("prefetch" => prefetch = integer(1..=MAX_PREFETCH)),
     key!("max_messages" => max_messages = integer(1..=MAX_MESSAGES)),
     key!("max_bytes" => max_bytes = mailbox_bytes()),
@@ -349,6 +351,11 @@ pub(super) const MAILBOX: &[SpecKey<MailboxSpec>] = &[
         read: |reader, element, _| reader.collect_schedules(element),
         shape: shape!(collect_schedules()),
     },
+];
+
+pub(super) const SLEEP: &[SpecKey<SleepSpec>] = &[
+    key!("after" => after = duration("1m")),
+    key!("keep" => keep = integer(0..=u32::MAX)),
 ];
 
 pub(super) const SCHEDULE: &[SpecKey<ScheduleSpec>] = &[
@@ -441,6 +448,7 @@ pub(super) struct MemberKeys {
     pub colocate: Option<bool>,
     pub update: Option<UpdateChoice>,
     pub recover: Option<Recover>,
+    pub sleep: Option<SleepSpec>,
     pub after: BTreeSet<Path>,
     pub when_spent: Option<WhenSpent>,
     pub children: Vec<ChildSpec>,
@@ -476,6 +484,7 @@ impl Default for MemberKeys {
             colocate: None,
             update: None,
             recover: None,
+            sleep: None,
             after: BTreeSet::new(),
             when_spent: None,
             children: Vec::new(),

@@ -61,6 +61,7 @@ impl SpecSchemas {
             "duration" | "recheck_pause" => text_like("10s"),
             "shutdown" => text_like("5s"),
             "memory" | "mailbox_bytes" => text_like("64MiB"),
+            "delivery_rate" => text_like("20/s"),
             "umask" => text_like("027"),
             "file_mode" => text_like("755"),
             "integer" => integer,
@@ -112,6 +113,7 @@ impl SpecSchemas {
             "alive" => self.table("SpecAlive", keys::ALIVE),
             "update" => either([self.table("SpecUpdate", keys::UPDATE), boolean]),
             "recover" => either([self.table("SpecRecover", keys::RECOVER), words(&["never"]), boolean]),
+            "sleep" => either([self.table("SpecSleep", keys::SLEEP), boolean]),
             "place" => self.table("SpecPlace", keys::PLACE),
             "mailbox" => self.table("SpecMailbox", keys::MAILBOX),
             // A method that is not listed above gets a schema that allows any value. `every_key_has_a_type` then fails.

@@ -30,6 +30,7 @@ mod ports;
 mod process;
 mod schedules;
 pub(super) mod shared;
+mod sleep;
 mod template;
 
 /// Builds and validates the tree that the document describes. The error lists every mistake.
@@ -179,6 +180,7 @@ impl SpecReader<'_> {
         let mut member = self.member(fields, kind).with_whole_process();
         self.complete_template(fields, &mut member);
         self.complete_image(fields, &mut member);
+        self.complete_sleep(fields, &mut member);
         if kind == MemberKind::Process {
             self.complete_job(fields, &mut member, self.findings.len() == earlier);
         }

@@ -182,8 +182,10 @@ impl HealthReport {
             Verdict::Failed => ("failed", HealthLevel::Critical),
             Verdict::Unreachable => ("unreachable", HealthLevel::Critical),
             Verdict::Quarantined => ("quarantined", HealthLevel::Warning),
-            _ if row.state == State::Stopping => ("stopping", HealthLevel::Pending),
-            _ if row.configured == 0 && row.alive == 0 => ("stopped", HealthLevel::Stopped),
+            _ if row.state == State::Stopping && !(row.kind == Kind::Process && row.asleep() > 0) => {
+                ("stopping", HealthLevel::Pending)
+            }
+            _ if row.configured == 0 && row.alive == 0 && row.asleep() == 0 => ("stopped", HealthLevel::Stopped),
             Verdict::Stopped if is_short => ("down", HealthLevel::Pending),
             Verdict::Stopped => ("stopped", HealthLevel::Stopped),
             Verdict::Looping => ("looping", HealthLevel::Warning),

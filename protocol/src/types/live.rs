@@ -25,6 +25,9 @@ pub struct LiveRun {
     /// The HTTP status of the last answer to the run's readiness check. Only a query that asks for `usage` gets it.
     #[serde(default, with = "added::ReadyStatus")]
     pub ready_status: Option<u16>,
+    /// The number of sleeping workers at and below the member. Such a row has this record even without a run.
+    #[serde(default, with = "added::AsleepWorkers")]
+    pub asleep: u32,
 }
 
 impl LiveRun {

@@ -526,7 +526,7 @@ pub struct WorkerRow {
     pub incarnation: Option<Incarnation>,
     /// The number of messages that the worker holds.
     pub in_flight: u64,
-    /// The most messages that the worker may hold.
+    /// The most messages that the worker may hold. Without a node it is 0, or 1 if the worker sleeps.
     pub prefetch: u32,
     /// The number of messages that the worker has handled.
     pub done: u64,
@@ -535,6 +535,13 @@ pub struct WorkerRow {
     /// Whether the worker is sick, which means that it has failed on several different messages in a row. It is then
     /// slowed down.
     pub sick: bool,
+}
+
+impl WorkerRow {
+    /// Whether the worker sleeps until a message wakes it.
+    pub fn is_asleep(&self) -> bool {
+        self.node.is_none() && self.prefetch > 0
+    }
 }
 
 /// A message that waits or is in flight, in `pando mailbox`.

@@ -36,8 +36,10 @@ pub(crate) mod mailbox;
 pub(crate) mod on_demand;
 mod policies;
 mod ports;
+mod rate;
 mod recover;
 mod schedule;
+mod sleep;
 pub(crate) mod warnings;
 
 pub use check::SpecMistake;
@@ -55,8 +57,10 @@ pub use limits::{Enforcement, NodeAbilities, ResourceLimits, RunAs};
 pub use mailbox::{Attempts, MailboxSpec};
 pub use policies::{MAX_DEPENDENCIES, MAX_EXTRA, Otherwise, TreePolicies, UpdatePolicy, WhenSpent};
 pub use ports::{MAX_PORTS, MAX_SERVICES, NamedPort, PLAIN_PORT, ServiceSpec};
+pub use rate::{DeliveryRate, MAX_RATE};
 pub use recover::{Recover, RecoverPace};
 pub use schedule::{MAX_SCHEDULES, Missed, ScheduleSpec};
+pub use sleep::SleepSpec;
 
 pub use crate::types::signal::Signal;
 

@@ -117,6 +117,23 @@ pub struct TreeRow {
     pub mailbox: Option<MailboxDepth>,
 }
 
+impl TreeRow {
+    /// The number of sleeping workers at and below the member.
+    pub fn asleep(&self) -> u32 {
+        self.live.as_ref().map_or(0, |live| live.asleep)
+    }
+
+    /// Whether the member is a sleeping worker, or a supervisor that runs nothing because its workers sleep. The field
+    /// `state` is then `stopped` for the worker, and `running` for the supervisor.
+    pub fn is_asleep(&self) -> bool {
+        let resting = match self.kind {
+            Kind::Process => State::Stopped,
+            Kind::Supervisor => State::Running,
+        };
+        self.asleep() > 0 && self.state == resting && self.configured == 0 && self.alive == 0
+    }
+}
+
 /// The message counts of a mailbox, in `pando tree`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]

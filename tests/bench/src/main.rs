@@ -53,6 +53,7 @@ mod poison;
 mod python;
 mod restart;
 mod rows;
+mod sleep;
 mod slow_commits;
 mod slow_replies;
 mod table;
@@ -190,6 +191,10 @@ async fn measure_once(subject: Subject, arguments: &Arguments) -> Measured {
         Subject::Python => python::run().await,
         Subject::Keys => keys::share().await,
         Subject::Asking => asking::run().await,
+        Subject::Wake => sleep::wake().await,
+        Subject::Burst => sleep::burst().await,
+        Subject::SleepingPools => sleep::many_pools().await,
+        Subject::Rate => sleep::rate().await,
         Subject::SlowReplies => slow_replies::run().await,
         Subject::MillionKeys => keys::million().await,
         Subject::Failing => poison::failing().await,

@@ -119,6 +119,16 @@ pub enum Row {
     SlowReply,
     /// The same over HTTP.
     SlowReplyHttp,
+    /// The first message of a pool whose workers all sleep: until its handler runs.
+    Wake,
+    /// 40 messages of 2 s, while a pool grows from 0 to 8 workers.
+    Burst,
+    /// The idle processor time of a cluster with 1,000 sleeping pools, compared with an empty one.
+    SleepingCpu,
+    /// The messages per second under a rate of 20, with one worker.
+    Rate1,
+    /// The same with 8 workers.
+    Rate8,
     /// The time for a message among a million keys, compared with 10,000.
     MillionKeys,
     /// 10,000 messages of which 10 fail by the worker's word, 3 attempts.
@@ -210,6 +220,14 @@ pub enum Subject {
     Asking,
     /// The time until the reply of a slow handler.
     SlowReplies,
+    /// A sleeping pool gets one message.
+    Wake,
+    /// It gets many.
+    Burst,
+    /// Very many pools sleep.
+    SleepingPools,
+    /// A mailbox has a rate.
+    Rate,
     /// Very many keys.
     MillionKeys,
     /// Poison by the worker's word.
@@ -545,6 +563,20 @@ impl Row {
                 row(Subject::SlowReplies, what, "ms", AtMost(20.0))
             }
             Self::SlowReplyHttp => row(Subject::SlowReplies, "the same over HTTP", "ms", AtMost(20.0)),
+            Self::Wake => {
+                let what = "first message of a sleeping pool, including the program's start";
+                row(Subject::Wake, what, "ms", AtMost(50.0))
+            }
+            Self::Burst => {
+                let what = "40 messages of 2 s, from 0 to 8 workers";
+                row(Subject::Burst, what, "s", AtMostTimes(Peer::Celery, 1.1))
+            }
+            Self::SleepingCpu => {
+                let what = "idle CPU with 1,000 sleeping pools, compared with none";
+                row(Subject::SleepingPools, what, "×", AtMost(1.0))
+            }
+            Self::Rate1 => row(Subject::Rate, "a rate of 20/s, one worker", "/s", Between(19.0, 20.05)),
+            Self::Rate8 => row(Subject::Rate, "the same, 8 workers", "/s", Between(19.0, 20.05)),
             Self::MillionKeys => {
                 let what = "time for a message among 1,000,000 keys, compared with 10,000";
                 told(Subject::MillionKeys, what, "×")
@@ -663,7 +695,7 @@ impl Row {
 
 impl Subject {
     /// Every subject, in order.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 34] = [
         Self::Commands,
         Self::Flushes,
         Self::Restart,
@@ -685,6 +717,10 @@ impl Subject {
         Self::Keys,
         Self::Asking,
         Self::SlowReplies,
+        Self::Wake,
+        Self::Burst,
+        Self::SleepingPools,
+        Self::Rate,
         Self::MillionKeys,
         Self::Failing,
         Self::Aborting,
@@ -707,6 +743,7 @@ impl Subject {
             Self::Throughput => &[Peer::Nats, Peer::SyncedNats, Peer::Rabbit],
             Self::Failing | Self::Aborting | Self::Leader => &[Peer::Nats, Peer::Rabbit],
             Self::Python => &[Peer::Arq, Peer::Dramatiq, Peer::Celery],
+            Self::Burst => &[Peer::Celery],
             Self::AlwaysFailing
             | Self::BehindFailures
             | Self::Flushes
@@ -722,6 +759,9 @@ impl Subject {
             | Self::Keys
             | Self::Asking
             | Self::SlowReplies
+            | Self::Wake
+            | Self::SleepingPools
+            | Self::Rate
             | Self::MillionKeys
             | Self::Overload
             | Self::Terminal

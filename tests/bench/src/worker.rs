@@ -6,6 +6,7 @@
 //! | `fail …` | says that it failed |
 //! | `reject …` | rejects the message |
 //! | `slow …` | is done after [`SLOW_HANDLING`], and replies with the payload |
+//! | `long …` | is done after [`LONG_HANDLING`] |
 //! | any other with a key | makes the payload the state of the key, and the reply if the sender has asked |
 //! | anything else | says that it is done, without a reply |
 //!
@@ -25,6 +26,9 @@ use super::load::PREFETCH;
 
 /// The time that a slow message takes.
 pub const SLOW_HANDLING: Duration = Duration::from_millis(600);
+
+/// The time that a long message takes.
+pub const LONG_HANDLING: Duration = Duration::from_secs(2);
 
 /// Works until the node says stop.
 pub fn main() -> ExitCode {
@@ -60,6 +64,10 @@ async fn work() -> anyhow::Result<()> {
             let mut effects = Effects::default();
             effects.reply = Some(message.payload.clone());
             Ok(effects)
+        }
+        [b'l', b'o', b'n', b'g', ..] => {
+            tokio::time::sleep(LONG_HANDLING).await;
+            Ok(Effects::default())
         }
         _ => {
             if let Some(file) = &file {

@@ -27,6 +27,7 @@ mod on_demand;
 mod policies;
 pub(crate) mod ports;
 mod results;
+mod sleep;
 mod steps;
 
 pub(crate) use policies::was_reached_by_update;
@@ -51,7 +52,15 @@ pub fn check(cluster: &Cluster) -> Result<(), Vec<Broken>> {
 type Invariant = fn(&Cluster) -> Result<(), Broken>;
 
 /// Every invariant of one state, by its name.
-const ALL: [(&str, Invariant); 52] = [
+const ALL: [(&str, Invariant); 54] = [
+    (
+        "a sleeping worker holds nothing",
+        sleep::a_sleeping_worker_holds_nothing,
+    ),
+    (
+        "no worker sleeps while it is needed",
+        sleep::no_worker_sleeps_while_it_is_needed,
+    ),
     (
         "only a planned stop waits for messages",
         finishing::only_a_planned_stop_waits_for_messages,

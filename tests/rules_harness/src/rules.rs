@@ -38,6 +38,7 @@ pub mod rng;
 pub mod runner;
 pub mod sim;
 pub mod sizes;
+pub mod sleep;
 pub mod specs;
 pub mod trees;
 pub mod unreachable;

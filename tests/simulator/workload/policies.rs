@@ -2,6 +2,8 @@
 //!
 //! The defaults stand here as the manual states them, so a wrong default in Pando fails a check.
 
+use std::time::Duration;
+
 use crate::parts::{BYSTANDER, FRAGILE, SIBLING, TASK_WORKER, TASKS};
 use crate::random::Random;
 
@@ -28,6 +30,30 @@ pub struct MailPolicy {
     pub keeps_results: bool,
     pub gives_notices: bool,
     needs_database: bool,
+    pub sleep: Option<SleepPolicy>,
+    /// The time between two deliveries, if the mailbox has a rate.
+    pub interval: Option<Duration>,
+}
+
+/// The key `sleep`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SleepPolicy {
+    pub after_ms: u64,
+    pub keep: usize,
+}
+
+impl SleepPolicy {
+    const DEFAULT: Self = Self {
+        after_ms: 60_000,
+        keep: 0,
+    };
+
+    fn key(self) -> String {
+        if self == Self::DEFAULT {
+            return "\nsleep = {}".into();
+        }
+        format!("\nsleep = {{ after = '{}ms', keep = {} }}", self.after_ms, self.keep)
+    }
 }
 
 /// What a worker's `ready` line says about its hangs.
@@ -70,6 +96,8 @@ impl MailPolicy {
             keeps_results: random.percent(40),
             gives_notices: random.percent(40),
             needs_database: random.percent(50),
+            sleep: None,
+            interval: None,
         };
         if random.percent(50) {
             policy.draw_limits(random);
@@ -115,6 +143,27 @@ impl MailPolicy {
         }
     }
 
+    /// Lets the workers sleep. With the shortest time, they do so between two tasks.
+    pub fn draw_sleep(&mut self, random: &mut Random) {
+        let drawn = SleepPolicy {
+            after_ms: random.pick(&[100, 100, 1_000, 3_000]),
+            keep: random.pick(&[0, 0, 1]),
+        };
+        self.sleep = Some(if random.percent(25) {
+            SleepPolicy::DEFAULT
+        } else {
+            drawn
+        });
+        self.workers += random.pick(&[0, 2]);
+    }
+
+    /// Adds a rate. The lowest is little more than that of the new tasks.
+    pub fn draw_rate(&mut self, random: &mut Random) {
+        let (rate, interval_ms) = random.pick(&[("240/m", 250), ("10/s", 100), ("200/s", 5)]);
+        self.interval = Some(Duration::from_millis(interval_ms));
+        self.keys.push(format!("rate = '{rate}'"));
+    }
+
     /// The shortest wait after the reported failure of this attempt.
     pub fn delay_after(&self, attempt: u32) -> u64 {
         self.retry_delay_ms << (attempt - 1).min(6)
@@ -124,14 +173,15 @@ impl MailPolicy {
         format!(
             "edition = {}\nname = 'tasks'\n[[children]]\nid = 'worker'\n\
              command = ['{TASK_WORKER}', '{}', '{}', '{}', '{}']\ncount = {}\nmax_node_losses = 'unlimited'\n\
-             mailbox = {{ {} }}",
+             mailbox = {{ {} }}{}",
             self.edition,
             self.timeout_ms,
             self.concurrency,
             self.hangs as u8,
             u8::from(self.needs_database),
             self.workers,
-            self.keys.join(", ")
+            self.keys.join(", "),
+            self.sleep.map(SleepPolicy::key).unwrap_or_default()
         )
     }
 }

@@ -130,7 +130,7 @@ impl Problems {
         let is_stalled = self.stalled_at + ASK_EVERY_MS >= *asked;
         for (path, member) in &cluster.members {
             let Some(process) = member.process() else { continue };
-            let should_run = process.spec.job.is_none() && !process.is_spare && !member.removed;
+            let should_run = process.spec.job.is_none() && !process.is_spare && !member.removed && !member.is_asleep();
             if !should_run || ready.contains(path.as_str()) {
                 continue;
             }

@@ -12,8 +12,10 @@ use super::attempts::Attempts;
 use super::finishing::{self, EarlySignals};
 use super::outcomes::{CANCEL_HOLDS, Outcomes, check_status};
 use super::policies::{HangHandling, MailPolicy};
+use super::sleep::{SHRINKS, SleepWatch};
 use super::task_worker::{TaskEvent, TaskKind};
 use super::{ProgramEvent, Report};
+use crate::chances;
 use crate::charges::is_current;
 use crate::clients::Clients;
 use crate::keys::names_in;
@@ -28,6 +30,8 @@ const MOST_HARSH: u32 = 4;
 const FEW_ATTEMPTS: u32 = 4;
 /// The longest pause that the manual states for a message. It lies between two last attempts at sick workers.
 const LONGEST_PAUSE_MS: u64 = 600_000;
+/// The default of `update.healthy_for`.
+const HEALTHY_FOR_MS: u64 = 10_000;
 
 pub struct Tasks {
     policy: MailPolicy,
@@ -41,11 +45,14 @@ pub struct Tasks {
     numbers: BTreeMap<String, u64>,
     outcomes: Outcomes,
     early_signals: EarlySignals,
+    sleep_watch: SleepWatch,
     /// Whether the end of each task has been checked.
     has_ended: bool,
     dead: BTreeSet<String>,
     /// Until this time, a handler may run or a task may pause.
     busy_until: u64,
+    /// When the mailbox was first seen empty after the faults.
+    idle_since: Option<u64>,
     /// The cluster time at which the last pause ends.
     last_pause: Duration,
 }
@@ -62,9 +69,11 @@ impl Tasks {
             numbers: BTreeMap::new(),
             outcomes: Outcomes::new(),
             early_signals: EarlySignals::default(),
+            sleep_watch: SleepWatch::default(),
             has_ended: false,
             dead: BTreeSet::new(),
             busy_until: 0,
+            idle_since: None,
             last_pause: Duration::ZERO,
         }
     }
@@ -124,6 +133,7 @@ impl Tasks {
         self.busy_until = self.busy_until.max(now() + self.policy.timeout_ms);
         self.early_signals
             .check(id, *event, report.session, self.policy.finish_ms, cluster);
+        SleepWatch::check_event(id, *event, &report.path.parse().expect("a path"), cluster);
         if matches!(event, TaskEvent::Signalled { .. }) {
             return;
         }
@@ -149,6 +159,7 @@ impl Tasks {
         let Some(mailbox) = cluster.mailbox(&self.path) else {
             return;
         };
+        self.sleep_watch.check_state(&self.policy, cluster);
         for (number, message) in mailbox.messages.iter() {
             let number = number.to_owned();
             self.outcomes.note_message(number, message.content.payload.bytes());
@@ -189,21 +200,29 @@ impl Tasks {
     ) -> Option<(String, u64)> {
         let mailbox = cluster.mailbox(&self.path).expect("the mailbox of the tasks");
         self.allow_for_pauses(mailbox, cluster.head.now);
+        let wanted = self.policy.sleep.map_or(self.policy.workers, |sleep| sleep.keep);
         let missing = if let Some((number, message)) = mailbox.messages.iter().next() {
             format!(
                 "{} is still {:?}",
                 message.content.shown_id(number.to_owned()),
                 message.state
             )
-        } else if serving(TASK_WORKER) != self.policy.workers {
-            format!(
-                "{} of {} workers of {TASKS} run",
-                serving(TASK_WORKER),
-                self.policy.workers
-            )
+        } else if serving(TASK_WORKER) != wanted {
+            let missing = format!("{} workers of {TASKS} run, and {wanted} should", serving(TASK_WORKER));
+            // A worker that has just started may have to stay for its update, and then for `sleep.after`.
+            let idle_ms = self.policy.sleep.map_or(0, |sleep| sleep.after_ms + HEALTHY_FOR_MS);
+            let idle_since = if idle_ms > 0 {
+                *self.idle_since.get_or_insert(now())
+            } else {
+                0
+            };
+            return Some((missing, self.busy_until.max(idle_since) + idle_ms));
         } else if !clients.is_idle() {
             "a client still waits".into()
         } else if !self.has_ended {
+            if wanted < self.policy.workers {
+                chances::note(SHRINKS);
+            }
             self.check_ends(mailbox, clients);
             self.busy_until = now();
             "the status of the tasks is not read".into()

@@ -42,6 +42,12 @@ impl World {
         self.run_until_well(Phase::Starting);
         self.check_incarnations(before);
         chances::note("a backup holds the whole state");
+        let turns = |cluster: &Cluster| Vec::from_iter(cluster.mail.values().map(|one| one.next_turn()));
+        if let Some((_, restored)) = self.safety.newest()
+            && turns(restored).iter().zip(turns(before)).any(|(new, old)| *new < old)
+        {
+            violate("a rate holds", "the restore has forgotten the last delivery".into());
+        }
         let letters =
             |cluster: &Cluster| BTreeSet::from_iter(cluster.mail.values().flat_map(|one| one.dead.keys().copied()));
         if self

@@ -122,6 +122,8 @@ pub fn mailbox() -> MailboxSpec {
         hold_failed_keys: false,
         keep_results: Duration::ZERO,
         finish_within: Duration::ZERO,
+        rate: None,
+        sleep: None,
         on_dead_letter: None,
     }
 }

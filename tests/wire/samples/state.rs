@@ -289,6 +289,7 @@ fn process(phase: ProcessPhase) -> Process {
         failing_for: Duration::ZERO,
     };
     Process {
+        was_woken: false,
         passed_jobs: Default::default(),
         is_spare: false,
         home: None,

@@ -174,6 +174,7 @@ fn cells(worker: &WorkerRow) -> [Cell; 7] {
     } = worker;
     let verdict = match (sick, node) {
         (true, _) => Cell::styled("sick", Style::Red),
+        _ if worker.is_asleep() => Cell::styled("asleep", Style::Dim),
         (false, None) => Cell::styled("not ready", Style::Yellow),
         (false, Some(_)) => Cell::styled("well", Style::Green),
     };
@@ -226,6 +227,11 @@ fn remark(row: &MailboxRow) -> Cell {
         .into_iter()
         .filter(|(count, _)| *count > 0)
         .map(|(count, what)| human::count(count, what));
+    let asleep = row.workers.iter().filter(|worker| worker.is_asleep()).count();
+    let upcoming = (asleep > 0)
+        .then(|| format!("{asleep} asleep"))
+        .into_iter()
+        .chain(upcoming);
     Cell::styled(
         row.blocked
             .clone()

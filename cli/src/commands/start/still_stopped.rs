@@ -31,7 +31,7 @@ impl StillStopped {
             if is_up(&row) || !row.path.parent().is_some_and(|parent| up.contains(&parent)) {
                 continue;
             }
-            if row.state == State::Stopped && row.configured == 0 {
+            if row.state == State::Stopped && row.configured == 0 && !row.is_asleep() {
                 stopped.push(row.path.clone());
             } else {
                 is_everything = false;

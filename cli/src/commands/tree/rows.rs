@@ -132,6 +132,7 @@ pub fn stems<'a>(paths: impl ExactSizeIterator<Item = &'a Path> + DoubleEndedIte
 /// The state of a member for people.
 pub fn shown_state(row: &TreeRow, health: Health<'_>) -> &'static str {
     match row.state {
+        _ if row.is_asleep() => "asleep",
         State::Running if health.is_down(row) => "down",
         State::Waiting => "waiting",
         State::BackingOff => "backing off",
@@ -143,6 +144,14 @@ pub fn shown_state(row: &TreeRow, health: Health<'_>) -> &'static str {
         State::Finished => "finished",
         State::Failed => "failed",
         State::Unreachable => "unreachable",
+    }
+}
+
+/// The words that follow the count of ready children, if workers sleep below this member.
+pub fn and_asleep(row: &TreeRow) -> String {
+    match row.asleep() {
+        0 => String::new(),
+        asleep => format!(", {asleep} asleep"),
     }
 }
 

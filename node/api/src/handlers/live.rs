@@ -61,7 +61,9 @@ pub(crate) struct LiveRuns(Arc<BTreeMap<Incarnation, LiveRun>>);
 impl LiveRuns {
     pub(crate) fn add_to(&self, found: &mut Found) {
         for row in rows_of(found) {
-            row.live = row.incarnation.and_then(|run| self.0.get(&run)).cloned().map(Box::new);
+            if row.asleep() == 0 {
+                row.live = row.incarnation.and_then(|run| self.0.get(&run)).cloned().map(Box::new);
+            }
         }
         let explained = if let Found::Explanation(explanation) = found {
             explanation.row.waiting.clone()

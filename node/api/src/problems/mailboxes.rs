@@ -8,6 +8,7 @@ use pando_protocol::problem::{Problem, Severity};
 use pando_supervision::EventKind;
 use pando_supervision::check::is_held_or_removed;
 use pando_supervision::mail::{FailureRecord, Mailbox};
+use pando_supervision::report::sleep::backlog_of_rate;
 
 use super::ProblemKind;
 use super::backlog;
@@ -194,6 +195,14 @@ fn stuck(facts: &Facts<'_>, row: &MailboxRow, mailbox: &Mailbox) -> Option<Probl
     }
     let backlog = backlog::find(facts.cluster, row)?;
     let problem = finding(row, ProblemKind::Backlog, Warning, "has a backlog").began(Some(backlog.since));
+    if let Some(why) = backlog_of_rate(facts.cluster, &row.path) {
+        let problem = problem.because(format!("{} Its {why}", backlog.size));
+        return Some(problem.advising("raise mailbox.rate, or send fewer messages"));
+    }
+    // A retry that has just become due is old, although it has only waited for a worker to wake.
+    if mailbox.spec.sleep.is_some() && facts.cluster.rests_in_sleep(&row.path) {
+        return None;
+    }
     let cause = format!("{} {}", backlog.size, backlog.outlook.trim_end_matches('.'));
     Some(
         problem

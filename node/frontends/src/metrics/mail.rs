@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU64;
 
 use pando_protocol::mail::DeathKind;
 use pando_supervision::Cluster;
+use pando_supervision::cluster::Member;
 use pando_supervision::mail::{Mailbox, MailboxCounters, State};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -41,7 +42,7 @@ type SecondsTotal = Family<OfMailbox, Counter<f64, AtomicU64>>;
 
 /// Registers the metrics of every mailbox.
 pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
-    let gauges: [Metric<Mailbox>; 10] = [
+    let gauges: [Metric<Mailbox>; 9] = [
         (
             "mailbox_waiting",
             "Messages that wait for a worker, including delayed ones",
@@ -77,15 +78,11 @@ pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
         ("mailbox_held_keys", "Keys that dead letters hold", |mailbox| {
             mailbox.key_summary().held
         }),
-        (
-            "mailbox_sick_workers",
-            "Workers that are considered sick: alert on it",
-            |mailbox| mailbox.workers.values().filter(|worker| worker.is_sick()).count() as u64,
-        ),
     ];
     for (name, help, value) in gauges {
         registry.register(name, help, now(cluster, value));
     }
+    workers(registry, cluster);
     let bytes: [Metric<Mailbox>; 3] = [
         (
             "mailbox",
@@ -157,6 +154,32 @@ fn now(cluster: &Cluster, value: Read<Mailbox>) -> Gauges {
             .set(i64::try_from(value(mailbox)).unwrap_or(i64::MAX));
     }
     family
+}
+
+fn workers(registry: &mut Registry, cluster: &Cluster) {
+    let [sick, awake] = [Gauges::default(), Gauges::default()];
+    for (path, mailbox) in &cluster.mail {
+        let of = OfMailbox {
+            mailbox: path.to_string(),
+        };
+        let workers = mailbox.workers.iter();
+        let counted =
+            workers.filter(|(at, worker)| worker.is_sick() && !cluster.member(at).is_some_and(Member::is_asleep));
+        sick.get_or_create(&of).set(counted.count() as i64);
+        if let Some(count) = cluster.awake_workers(path) {
+            awake.get_or_create(&of).set(count as i64);
+        }
+    }
+    registry.register(
+        "mailbox_sick_workers",
+        "Workers that are considered sick: alert on it",
+        sick,
+    );
+    registry.register(
+        "mailbox_awake_workers",
+        "Workers that are awake, in a mailbox with the key sleep",
+        awake,
+    );
 }
 
 fn deaths(registry: &mut Registry, cluster: &Cluster) {

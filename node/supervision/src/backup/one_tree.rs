@@ -247,6 +247,8 @@ impl TimeShift {
             {
                 Arc::make_mut(record).crashed_at = Some(self.time(at));
             }
+        } else if let Part::Mailbox(_, mailbox) = &mut part {
+            mailbox.turns.last = mailbox.turns.last.map(|last| self.time(last));
         } else if let Part::DeadLetter(_, _, letter) = &mut part {
             let letter = Arc::make_mut(letter);
             letter.content = self.content(&letter.content);

@@ -69,6 +69,9 @@ impl Transition<'_> {
         let spec = self.mark_as_down(path, &run, &over);
         self.update_backoff_and_losses(path, &run, &over);
         let (mut cause, has_ignored_cancel) = self.find_cause(path, &run, &over, &spec);
+        if run.stops_for_sleep() && self.unwanted(path, &run).is_none() {
+            return self.fall_asleep(path, &run, &over, cause);
+        }
         job.iter().for_each(|job| job.add_duration(&mut cause));
         self.report_ending(path, &run, &cause, &spec);
         count_unready_run(self, path, &run, cause.class);
@@ -90,6 +93,7 @@ impl Transition<'_> {
         let process = self.process_for_review(path);
         let spec = process.spec.clone();
         process.phase = ProcessPhase::Down(DownReason::Supervisor);
+        process.was_woken = false;
         self.return_to_folders(path);
         self.cluster.update_spread(path);
         spec

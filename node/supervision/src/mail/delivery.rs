@@ -6,6 +6,7 @@ use pando_protocol::mail::{Hand, REDELIVERED};
 
 use super::choice::{Choice, Company, choose};
 use super::context::Mail;
+use super::rate::has_turn;
 use super::{Delivery, Mailbox, State, Worker, WorkerRun};
 use crate::state::cluster::Cluster;
 use crate::versions::{CHECK_NODE_BEFORE_TRIAL, MARK_REDELIVERIES, MESSAGE_KEYS};
@@ -27,6 +28,9 @@ impl Mail<'_> {
                 return false;
             }
             for number in std::iter::once(choice.first).chain(choice.more) {
+                if number != choice.first && !has_turn(self.cluster, &self.cluster.mail[at]) {
+                    break;
+                }
                 *self.work += 1;
                 if self.give(at, number, &choice.worker, choice.company).is_none() {
                     // The worker has no session, which only a bug can cause. Stop here instead of looping forever.
@@ -42,18 +46,15 @@ impl Mail<'_> {
         if self.is_legacy() {
             return self.legacy_next_choice(at);
         }
-        choose(
-            self.cluster,
-            at,
-            self.delivering_mailbox(at)?,
-            &self.tried_elsewhere(at),
-        )
+        let mailbox = self
+            .delivering_mailbox(at)
+            .filter(|mailbox| has_turn(self.cluster, mailbox))?;
+        choose(self.cluster, at, mailbox, &self.tried_elsewhere(at))
     }
 
     /// The mailbox at this path, unless it is paused, closed or in the middle of a chore.
     pub(super) fn delivering_mailbox(&self, at: &Path) -> Option<&Mailbox> {
-        let mailbox = self.cluster.mailbox(at)?;
-        (!mailbox.paused && mailbox.closed.is_none() && mailbox.chores.is_empty()).then_some(mailbox)
+        self.cluster.mailbox(at).filter(|mailbox| mailbox.is_delivering())
     }
 
     /// Whether one of the chosen messages has a key, and the node of the chosen worker does not know keys.
@@ -132,6 +133,7 @@ impl Mail<'_> {
         session.deliveries.insert(delivery, held);
         let commit_time = self.cluster.head.commit_time;
         let mailbox = self.mailbox(at);
+        mailbox.take_turn(now, number, is_node_check);
         mailbox.move_to(number, State::Held(delivery));
         mailbox.worker(worker, |worker| {
             if let Some(run) = &mut worker.run {
@@ -139,6 +141,7 @@ impl Mail<'_> {
                     run.pace.begin(now, commit_time);
                 }
                 run.held.insert(delivery, number);
+                run.idle_since = None;
             }
         });
         Some(())

@@ -9,9 +9,10 @@ use std::time::Duration;
 use pando_protocol::ids::Path;
 
 use super::context::Mail;
+use super::sleep::AWAKE_DESPITE_FAILURES;
 use super::{Mailbox, Worker};
 use crate::state::cluster::{Cluster, DownReason, ProcessPhase, Run, Stage};
-use crate::state::queries::is_meant_to_run;
+use crate::state::queries::{goes_on, is_meant_to_run};
 use crate::state::subtree::entries_within;
 use crate::versions::LAST_ATTEMPT_AWAITS_READY_RUN;
 
@@ -65,15 +66,24 @@ pub(super) fn has_worked_since(cluster: &Cluster, path: &Path, worker: &Worker, 
         || (cluster.head.now >= crashed_at + READY_FOR && cluster.run(path).is_some_and(is_ready))
 }
 
-/// Whether a worker of the mailbox is starting, backing off or awaiting a try.
+/// Whether a worker of the mailbox is on its way, or a sleeping one can be woken for a last attempt.
 pub(super) fn expects_ready_run(cluster: &Cluster, at: &Path, mailbox: &Mailbox) -> bool {
+    let pool = cluster.index.sleep.of(at).filter(|_| goes_on(cluster, at));
+    pool.is_some_and(|pool| !pool.asleep.is_empty() && pool.awake.len() < AWAKE_DESPITE_FAILURES)
+        || has_coming_worker(cluster, at, mailbox)
+}
+
+/// Whether a worker of the mailbox is starting, backing off or awaiting a try.
+pub(super) fn has_coming_worker(cluster: &Cluster, at: &Path, mailbox: &Mailbox) -> bool {
     entries_within(&cluster.members, at).any(|(path, _)| {
         let is_connected = || mailbox.workers.get(path).is_some_and(|worker| worker.run.is_some());
         let is_coming = cluster.process(path).is_some_and(|process| match &process.phase {
             ProcessPhase::Assigned(run) => run.stopping.is_none() && !(is_ready(run) && is_connected()),
             ProcessPhase::Pending(_) | ProcessPhase::Down(DownReason::Supervisor) => true,
             ProcessPhase::Down(DownReason::Failed) => cluster.downtime(path).is_some(),
-            ProcessPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule) => false,
+            ProcessPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule | DownReason::Asleep) => {
+                false
+            }
         });
         is_coming && is_meant_to_run(cluster, path)
     })

@@ -96,6 +96,7 @@ impl Mail<'_> {
         if was_closed {
             self.end_closing(path);
         }
+        let now = self.now();
         let mailbox = self.mailbox(path);
         // Check the waiting messages again if one of the limits on their attempts has changed. Some may have used up
         // their attempts now, and others may belong in another queue. Do the same for a reopened mailbox, whose
@@ -104,7 +105,11 @@ impl Mail<'_> {
         if was_closed || limits(&mailbox.spec) != limits(spec) {
             mailbox.begin_chore(Chore::Review);
         }
+        let could_sleep = mailbox.spec.sleep.is_some();
         mailbox.spec = spec.clone();
+        if could_sleep != spec.sleep.is_some() {
+            mailbox.reset_idle_times(now);
+        }
         mailbox.closed = None;
         mailbox.recount_free();
         self.advance_chores(path);

@@ -165,8 +165,9 @@ impl Mail<'_> {
             worker,
             ..
         } = check;
+        let now = self.now();
         let mailbox = self.mailbox(at);
-        let is_open = !mailbox.paused && mailbox.closed.is_none() && mailbox.chores.is_empty();
+        let is_open = mailbox.is_delivering() && mailbox.next_turn() <= now;
         let message = &mailbox.messages[*number];
         let is_spent = mailbox.spec.is_spent(message.charged(), message.crashes());
         if !is_open || is_spent || !mailbox.workers[worker].is_ready() {

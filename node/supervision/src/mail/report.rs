@@ -25,7 +25,7 @@ use super::ids::not_found;
 use super::last_attempts::awaits_ready_run;
 use super::sending::any_mailbox;
 use super::{Attempt, Chore, Content, DeadLetter, Mailbox, Message, Payer, Slowed, State, Worker};
-use crate::state::cluster::Cluster;
+use crate::state::cluster::{Cluster, Member};
 use crate::state::schedules::{NextTime, Schedule};
 use crate::state::text::{first_few, human};
 use crate::versions::PURGE_FREES_IDS;
@@ -189,6 +189,9 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
         // The worker is busy, as it would be without its planned stop.
         return None;
     }
+    if ready == 0 && mailbox.spec.sleep.is_some() && cluster.rests_in_sleep(path) {
+        return None;
+    }
     if ready == 0 {
         let why = cluster
             .supervisor(path)
@@ -261,10 +264,13 @@ fn workers(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Vec<WorkerRow> 
             node: worker.run.as_ref().map(|run| run.node.clone()),
             incarnation: worker.run.as_ref().map(|run| run.incarnation),
             in_flight: worker.held(),
-            prefetch: mailbox.credit(worker).max(worker.run.is_some().into()),
+            prefetch: mailbox
+                .credit(worker)
+                .max((worker.run.is_some() || cluster.is_asleep(&path)).into()),
             done: worker.done,
             streak: u32::try_from(worker.different()).unwrap_or(u32::MAX),
-            sick: worker.is_sick(),
+            // A sleeping worker gets no chance to recover, so it would be a problem for ever.
+            sick: worker.is_sick() && !cluster.member(&path).is_some_and(Member::is_asleep),
             path,
         }
     });

@@ -103,9 +103,12 @@ impl Mail<'_> {
         let now = self.now();
         let is_legacy = self.is_legacy();
         let commit_time = self.cluster.head.commit_time;
-        self.mailbox(&held.mailbox).worker(&held.worker, |worker| {
+        let mailbox = self.mailbox(&held.mailbox);
+        let may_sleep = mailbox.spec.sleep.is_some();
+        mailbox.worker(&held.worker, |worker| {
             if let Some(run) = &mut worker.run {
                 run.held.remove(&delivery);
+                run.idle_since = (may_sleep && run.held.is_empty()).then_some(now);
                 match word {
                     _ if held.is_node_check || is_cancelled => {}
                     Word::Untouched => run.pace = Pace::slow(now),

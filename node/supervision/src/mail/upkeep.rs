@@ -9,6 +9,7 @@ use pando_protocol::ids::Path;
 use super::context::Mail;
 use super::overfull::CHECK_TARGETS_EVERY;
 use super::{CHORE_BATCH, IDS_BYTES, IDS_KNOWN_FOR, Mailbox, REPLIES_KEPT_FOR};
+use crate::state::agenda::FollowUp;
 use crate::state::cluster::Cluster;
 use crate::state::steps::{CHILD, NEXT_STEP};
 use crate::versions::AUTOMATIC_FOLLOW_UPS;
@@ -37,6 +38,9 @@ impl Mail<'_> {
                 self.reschedule(&path, is_unfinished || are_notices_left);
                 self.cluster.update_trials(&path);
                 self.index_mailbox(&path);
+                if self.cluster.index.sleep.of(&path).is_some() {
+                    self.agenda.add(FollowUp::ReviewSleep(path));
+                }
             }
         }
     }
@@ -96,6 +100,19 @@ impl Mail<'_> {
             *self.work += 1;
         }
         self.mail_changed(path);
+    }
+
+    /// Makes the timer of a mailbox fire at `time`, unless it fires earlier anyway.
+    pub(super) fn advance_timer(&mut self, path: &Path, time: Duration) {
+        let was = self.cluster.mail[path].wake;
+        if was.is_some_and(|was| was <= time) {
+            return;
+        }
+        if let Some(was) = was {
+            self.cluster.mail_timers.remove(&(was, path.clone()));
+        }
+        self.mailbox(path).wake = Some(time);
+        self.cluster.mail_timers.insert((time, path.clone()));
     }
 
     /// Sets the timer of a mailbox, or removes the mailbox if it is closed and empty.
@@ -182,6 +199,7 @@ impl Mailbox {
             .chain(unfinished)
             .chain(forget)
             .chain(self.throttle.due())
+            .chain(self.turn_due(now))
             .min()
     }
 

@@ -47,6 +47,7 @@ impl Mail<'_> {
             held,
             has_handled,
             worked_at,
+            idle_since: self.cluster.mail[&at].spec.sleep.map(|_| pace.since),
         };
         let known = self
             .mailbox(&at)
@@ -184,6 +185,7 @@ impl Mailbox {
         WorkerLimits {
             prefetch: self.spec.prefetch,
             is_trusting: self.streaks.is_empty(),
+            has_rate: self.spec.rate.is_some(),
         }
     }
 
@@ -199,6 +201,7 @@ impl Mailbox {
 struct WorkerLimits {
     prefetch: u32,
     is_trusting: bool,
+    has_rate: bool,
 }
 
 impl WorkerLimits {
@@ -227,9 +230,9 @@ impl WorkerLimits {
     }
 
     /// The number of messages that the worker's node may buffer beyond the prefetch. It is zero if the worker has
-    /// failed or crashed since its last success.
+    /// failed or crashed since its last success, or if the buffer would undo a rate.
     fn ahead(self, worker: &Worker, run: &WorkerRun) -> u32 {
-        if self.is_trusting && worker.faults.is_none() {
+        if self.is_trusting && worker.faults.is_none() && !self.has_rate {
             run.pace.ahead
         } else {
             0

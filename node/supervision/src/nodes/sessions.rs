@@ -303,6 +303,9 @@ impl Transition<'_> {
         {
             self.agenda.add(FollowUp::OfferFreeSlots);
         }
+        if self.member(path).was_woken() {
+            return;
+        }
         let after = human(at.saturating_sub(run.since));
         let text = format!("{path} started on {node} as incarnation {incarnation}, {after} after it was assigned");
         self.event(EventKind::ChildStarted, Some(path), Some(node), text);
@@ -321,6 +324,9 @@ impl Transition<'_> {
         self.begin_rest(path);
         self.mail().note_readiness(path);
         self.agenda.add(FollowUp::ReviewMember(path.clone()));
+        if self.member(path).was_woken() {
+            return;
+        }
         let text = format!("{path} is ready on {node} (incarnation {incarnation})");
         self.event(EventKind::ChildReady, Some(path), Some(node), text);
     }

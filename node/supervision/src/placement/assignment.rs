@@ -180,6 +180,9 @@ impl Transition<'_> {
         if let Some(session) = self.session(&node, session) {
             session.add_run(path, slots);
         }
+        if self.member(path).was_woken() {
+            return;
+        }
         let when = if wait.is_zero() {
             String::new()
         } else {

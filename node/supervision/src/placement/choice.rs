@@ -4,8 +4,8 @@
 //! The nodes that qualify are ranked by these criteria, which never exclude a node: being the destination of a planned
 //! move, no failed start since the child last started, free fixed ports, no recent failure of a tried child, no late
 //! beats, no penalty of the node, preferred
-//! labels, the child's penalty for failed starts there, `spread`, fewest workers of the same pool, fewest children, and
-//! the node's name. A planned move accepts only a node with free fixed ports.
+//! labels, the child's penalty for failed starts there, `spread`, the last node of a waking worker, fewest workers
+//! of the same pool, fewest children, and the node's name. A planned move accepts only a node with free fixed ports.
 //! A child that has filled the disk of a node stays there, if that node qualifies.
 
 use std::cell::LazyCell;
@@ -17,6 +17,7 @@ use crate::placement::colocation::colocation;
 use crate::placement::exclusion::exclusion;
 use crate::placement::failed_nodes::failed_nodes;
 use crate::placement::fit::{crowds, has_room, is_its_node, obstacle, rank, suits, takes};
+use crate::placement::homes::last_node;
 use crate::placement::ports::WantedPorts;
 use crate::placement::trials::best_for_trial;
 use crate::state::cluster::{Cluster, DownReason, Node, Process, ProcessPhase, Reservation, Run};
@@ -115,11 +116,15 @@ fn choose_node(view: CachedView<'_>, path: &Path, taken: TakenPorts) -> Result<(
         Some(_) | None => &[process],
     };
     let failed = failed_nodes(cluster, path);
+    let slept_on = (process.was_woken && cluster.run(path).is_none())
+        .then(|| last_node(cluster, path))
+        .flatten();
     let mut best = None;
     for ((name, node), crowd) in nodes.into_iter().zip(crowds) {
         let mut rank = rank(cluster, name, node, all, crowd);
         rank.last_failure = failed.iter().rposition(|failed| *failed == name);
         rank.lacks_port = ports.are_taken_on(name);
+        rank.lacks_files = slept_on.is_some_and(|last| last != name);
         // Keep the best node that can take the child. `fits` compares labels, which is slow, so it is called only for a
         // node that ranks better than the best so far.
         if best.is_none_or(|(best, _, _)| rank < best) && fits(&(name, node)) {
@@ -303,7 +308,9 @@ fn moving_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
             continue;
         };
         match &process.phase {
-            ProcessPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule | DownReason::Failed) => {
+            ProcessPhase::Down(
+                DownReason::Held | DownReason::Finished | DownReason::Rule | DownReason::Failed | DownReason::Asleep,
+            ) => {
                 continue;
             }
             ProcessPhase::Assigned(run) if run.stopping.is_none() => {

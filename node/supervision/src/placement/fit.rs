@@ -94,9 +94,12 @@ pub(crate) struct Rank {
     pub is_avoided: bool,
     preferred: std::cmp::Reverse<usize>,
     pub penalty: u32,
-    /// Two counts, where lower is better. The first is the number of the child's siblings on nodes that share this
-    /// node's value of the `spread` label. The second is the number of other workers of its pool on this node.
-    crowd: (u32, u32),
+    /// The number of the child's siblings on nodes that share this node's value of the `spread` label.
+    siblings_near: u32,
+    /// Whether the child is a waking worker that last ran on another node, which has its files. The caller sets this.
+    pub lacks_files: bool,
+    /// The number of other workers of the child's pool on this node.
+    workers: u32,
     pub children: usize,
 }
 
@@ -125,7 +128,9 @@ pub(crate) fn rank(cluster: &Cluster, name: &NodeName, node: &Node, all: &[&Proc
         lacks_port: false,
         last_failure: None,
         penalty,
-        crowd,
+        siblings_near: crowd.0,
+        lacks_files: false,
+        workers: crowd.1,
         children: children + incoming,
     }
 }

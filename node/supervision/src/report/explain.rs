@@ -12,7 +12,7 @@ use crate::report::policies::update_story;
 use crate::report::unproven::missing_proof;
 use crate::report::views::{rows, state};
 use crate::report::waiting::{WaitReasons, awaited, waiting};
-use crate::report::{confinement, jobs, liveness, ports, recovery, start_failures};
+use crate::report::{confinement, jobs, liveness, ports, recovery, sleep, start_failures};
 use crate::state::cluster::{
     Body, Cluster, CutOffCopy, DownReason, Group, Hold, Member, ProcessPhase, Run, Stage, Supervisor, SupervisorPhase,
     Then,
@@ -43,6 +43,7 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     let window = covering_window(cluster, path, member);
     let mut now = with_evidence(now_sentence(cluster, &row, member), cluster, path)
         + &liveness::of_pool(cluster, path).unwrap_or_default()
+        + &sleep::story(cluster, &row)
         + &sickness(cluster, path).unwrap_or_default()
         + &recovery::story(cluster, path).unwrap_or_default();
     let mut next = next_sentence(cluster, path, member, &row, rows.as_slice());
@@ -55,6 +56,7 @@ pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
     }
     now += &ports::story(cluster, path).unwrap_or_default();
     next = recovery::outlook(cluster, path).unwrap_or(next);
+    next += &sleep::outlook(cluster, path).unwrap_or_default();
     let last = last_ending(cluster, path);
     now += &confinement::missing(cluster, path).unwrap_or_default();
     next += &confinement::denial(cluster, last).unwrap_or_default();
@@ -81,7 +83,8 @@ fn sickness(cluster: &Cluster, path: &Path) -> Option<String> {
     let mailbox = cluster
         .mailbox(path)
         .or_else(|| cluster.mailbox(&cluster.mailbox_of(path)?))?;
-    let (at, worker) = entries_within(&mailbox.workers, path).find(|(_, worker)| worker.is_sick())?;
+    let (at, worker) = entries_within(&mailbox.workers, path)
+        .find(|(at, worker)| worker.is_sick() && (*at == path || !cluster.is_asleep(at)))?;
     let records = worker
         .faults
         .iter()
@@ -313,10 +316,11 @@ fn down_sentence(cluster: &Cluster, path: &Path, reason: DownReason) -> String {
         }
         DownReason::Failed => "has spent its restart budget and stays down, while its siblings keep running".into(),
         DownReason::Rule => "was stopped by one of its on_exit rules".into(),
+        DownReason::Asleep if cluster.is_asleep(path) => "is asleep, and has no process and no slots".into(),
         DownReason::Supervisor if awaited(cluster, path).is_some() => {
             "was added, and starts after the removed children of its tree have ended".into()
         }
-        DownReason::Supervisor => match path.parent() {
+        DownReason::Supervisor | DownReason::Asleep => match path.parent() {
             Some(parent) if cluster.supervisor(&parent).is_some_and(Supervisor::is_up) => {
                 if cluster.finish_time(path).is_some() && cluster.is_stopped_from_above(path) {
                     return "is down until its supervisor or group starts again".into();
@@ -386,6 +390,9 @@ fn next_sentence(cluster: &Cluster, path: &Path, member: &Member, row: &TreeRow,
 
 fn next_of_children(cluster: &Cluster, row: &TreeRow, below: &[TreeRow]) -> String {
     let TreeRow { alive, configured, .. } = row;
+    if row.is_asleep() {
+        return "a message wakes the first worker at once".into();
+    }
     if *configured == 0 {
         return "nothing by itself: none of its children is meant to run".into();
     }
@@ -433,6 +440,7 @@ fn next_of_down(cluster: &Cluster, path: &Path, member: &Member) -> String {
             "" => format!("waits for {above}, which decides what happens to everything below it"),
             _ => format!("nothing, until `pando start {path}`"),
         },
+        None if member.is_asleep() => format!("it wakes when messages need it, or with `pando start {path}`"),
         None if member.has_failed_alone() => format!("nothing, until `pando start {path}` or a spec that changes it"),
         None if member.is_held() => format!("nothing, until `pando start {path}`"),
         None => format!("nothing by itself; `pando restart {path}` starts it"),

@@ -13,10 +13,10 @@ use pando_protocol::view::{
 
 use crate::command::Event;
 use crate::mail::Mailbox;
-use crate::report::jobs;
 use crate::report::policies::{add_outlook, update_progress, update_stage};
 use crate::report::start_failures::start_failures;
 use crate::report::waiting::{WaitReasons, pending_for, waiting, why_not_started};
+use crate::report::{jobs, sleep};
 use crate::state::cluster::{
     Body, Cluster, DownReason, HistoryEntry, Hold, Member, Process, ProcessPhase, Run, Stage, Supervisor,
     SupervisorPhase,
@@ -140,6 +140,7 @@ fn add_below(
     let row = &mut rows[own];
     row.alive = sums.alive;
     row.configured = sums.configured;
+    sleep::set_asleep(row, sums.asleep);
     row.restart_rate += sums.rate;
     if cluster
         .rollouts
@@ -224,6 +225,7 @@ impl<'a> PlacementWait<'a> {
 struct SubtreeTotals {
     alive: u32,
     configured: u32,
+    asleep: u32,
     rate: u32,
     /// The most severe verdict below the supervisor.
     worst: Option<Verdict>,
@@ -234,6 +236,7 @@ impl SubtreeTotals {
     fn add(&mut self, row: &TreeRow, restart_rate: u32) {
         self.alive += row.alive;
         self.configured += row.configured;
+        self.asleep += row.asleep();
         self.rate += restart_rate;
         // Keep the worst verdict among the children, but skip stopped, quarantined and failed ones. A failed child
         // still counts as not ready, which makes its supervisor `Short`.
@@ -324,6 +327,7 @@ fn row(cluster: &Cluster, path: &Path, member: &Member, missing: &mut WaitReason
         own_verdict(member, &row)
     };
     jobs::adjust_row(cluster, member, &mut row);
+    sleep::adjust_row(cluster, member, &mut row);
     row
 }
 
@@ -460,6 +464,7 @@ pub fn settled(cluster: &Cluster, path: &Path) -> Option<Settled> {
     let is_missing = |row: &&TreeRow| match row.state {
         // `pando wait` does not wait for the runs of a cron job, unless a new spec makes it a plain job.
         _ if cluster.stays_cron_job(&row.path) || cluster.is_excused(&row.path) => false,
+        _ if cluster.member(&row.path).is_some_and(Member::is_asleep) && row.state != State::Unreachable => false,
         State::Running => row.alive == 0 && cluster.is_job(&row.path),
         State::Finished => false,
         State::Stopped => cluster

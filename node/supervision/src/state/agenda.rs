@@ -57,6 +57,8 @@ pub(crate) enum FollowUp {
     AnnounceWait(Path),
     /// Deliver the messages of this mailbox, and set its timer.
     Deliver(Path),
+    /// Let the workers of this mailbox sleep and wake, after its messages were delivered.
+    ReviewSleep(Path),
     /// Note whether this tree is whole, if its spec is not good yet.
     JudgeSpec(TreeName),
     /// Record in a worker's history which message or budget was charged for its earlier crashes, once that is decided.
@@ -95,6 +97,7 @@ pub(crate) struct Agenda {
     advance_waits: BTreeSet<Path>,
     announce: BTreeSet<Path>,
     deliver: BTreeSet<Path>,
+    review_sleep: BTreeSet<Path>,
     judge: BTreeSet<TreeName>,
     name_payers: Vec<DeferredCharge>,
     charge_late: Vec<(Path, Arc<CauseChain>)>,
@@ -124,6 +127,7 @@ impl Agenda {
             FollowUp::AdvanceWaits(path) => _ = self.advance_waits.insert(path),
             FollowUp::AnnounceWait(path) => _ = self.announce.insert(path),
             FollowUp::Deliver(mailbox) => _ = self.deliver.insert(mailbox),
+            FollowUp::ReviewSleep(mailbox) => _ = self.review_sleep.insert(mailbox),
             FollowUp::JudgeSpec(tree) => _ = self.judge.insert(tree),
             FollowUp::NamePayer(charge) => self.name_payers.push(charge),
             FollowUp::ChargeLate(worker, cause) => self.charge_late.push((worker, cause)),
@@ -237,6 +241,10 @@ impl Agenda {
 
     pub fn next_delivery(&mut self) -> Option<Path> {
         self.deliver.pop_first()
+    }
+
+    pub fn next_sleep_review(&mut self) -> Option<Path> {
+        self.review_sleep.pop_first()
     }
 
     pub fn take_specs_to_judge(&mut self) -> BTreeSet<TreeName> {

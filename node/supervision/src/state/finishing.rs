@@ -45,6 +45,13 @@ impl Cluster {
         })
     }
 
+    /// When a worker got the oldest message that it holds.
+    pub(crate) fn busy_since(&self, worker: &Path) -> Option<Duration> {
+        let (_, run) = self.ready_worker(worker)?;
+        let (delivery, _) = run.held.get_min()?;
+        Some(self.session(&run.node, run.session)?.deliveries.get(delivery)?.at)
+    }
+
     /// The finishing workers at and below `path`.
     pub(crate) fn finishing_within<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = &'a Path> {
         within(&self.index.finishing, path)

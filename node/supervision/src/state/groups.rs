@@ -90,12 +90,12 @@ pub fn processes_to_start(cluster: &Cluster, group: &Path) -> Vec<Path> {
     found
 }
 
-/// Adds the processes at and below `path` to `found`. It skips members that an operator has stopped or that are being
-/// removed.
+/// Adds the processes at and below `path` to `found`. It skips members that an operator has stopped, that are being
+/// removed or that sleep.
 pub(crate) fn collect(cluster: &Cluster, path: &Path, found: &mut Vec<Path>) {
     let Some(member) = cluster
         .member(path)
-        .filter(|member| !member.is_held() && !member.removed)
+        .filter(|member| !member.is_held() && !member.removed && !member.is_asleep())
     else {
         return;
     };

@@ -35,6 +35,7 @@ mod placement_request;
 mod port_holders;
 mod queue;
 mod siblings;
+mod sleep;
 mod spread;
 mod turns;
 mod unsettled;
@@ -42,6 +43,7 @@ mod unsettled;
 pub(crate) use placement_request::open_nodes;
 pub(crate) use queue::Ticket;
 pub(crate) use siblings::Sought;
+pub(crate) use sleep::SleepingPool;
 
 /// The indexes of a cluster. They are derived from its replicated state, so comparing two states ignores them.
 #[derive(Clone, Default)]
@@ -78,6 +80,7 @@ pub(crate) struct Index {
     pub lost: lost::LostChildren,
     pub downtimes: downtimes::Downtimes,
     pub mailboxes: mailboxes::MailboxIndex,
+    pub sleep: sleep::SleepIndex,
 }
 
 impl Index {
@@ -90,6 +93,7 @@ impl Index {
             index.downtimes.set(path, member.downtime.as_deref());
             index.port_holders.update(path, member);
             index.unsettled.update(path, Some(member));
+            index.sleep.update(cluster, path);
             if member.run().is_some_and(|run| run.finishing.is_some()) {
                 index.finishing.insert(path.clone());
             }
@@ -426,6 +430,12 @@ impl Transition<'_> {
         let mut turns = std::mem::take(&mut self.cluster.0.index.turns);
         turns.update(&self.cluster, self.stale.unindexed.iter());
         self.cluster.0.index.turns = turns;
+        let mut sleep = std::mem::take(&mut self.cluster.0.index.sleep);
+        for path in &self.stale.unindexed {
+            self.agenda
+                .add_each(FollowUp::Deliver, sleep.update(&self.cluster, path));
+        }
+        self.cluster.0.index.sleep = sleep;
         let mut lost = std::mem::take(&mut self.cluster.0.index.lost);
         lost.update(&self.cluster, self.stale.unindexed.iter());
         self.cluster.0.index.lost = lost;
@@ -484,6 +494,7 @@ pub fn the_indexes_match_the_state(cluster: &Cluster) -> Result<(), String> {
             &index.unsettled,
             &index.mailboxes,
             &index.finishing,
+            &index.sleep,
         )
     });
     if kept_lists != built_lists {

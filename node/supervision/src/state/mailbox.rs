@@ -154,6 +154,9 @@ pub struct Mailbox {
     /// A further limit beside `next_last_attempt`, for messages that have crashed or hung.
     #[serde(default, with = "added::CrashRation")]
     pub crash_ration: CrashRation,
+    /// What `mailbox.rate` needs to space the deliveries.
+    #[serde(default, with = "added::RateTurns")]
+    pub turns: RateTurns,
     /// The order of the messages of each key, and the state of the keys.
     #[serde(skip)]
     pub keys: Keys,
@@ -176,6 +179,15 @@ pub struct Mailbox {
     /// The numbers of the dead letters whose notice has not been sent yet. A snapshot stores each in its own record.
     #[serde(skip)]
     pub owed_notices: OrdSet<u64>,
+}
+
+/// The state of `mailbox.rate`. `mail/rate.rs` has the rules.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RateTurns {
+    /// The cluster time of the last turn that a delivery has taken.
+    pub last: Option<Duration>,
+    /// The message whose node check keeps the next turn.
+    pub kept_for: Option<u64>,
 }
 
 /// The totals of the messages and attempts of a mailbox.
@@ -489,6 +501,9 @@ pub struct WorkerRun {
     /// The cluster time at which the run last became ready or succeeded with a message, or else zero.
     #[serde(default, with = "added::WorkedAt")]
     pub worked_at: Duration,
+    /// The cluster time since which the run has held no message. It is set only with the key `sleep`.
+    #[serde(default, with = "added::IdleSince")]
+    pub idle_since: Option<Duration>,
 }
 
 /// A record that a worker has crashed on a message. It stays even if another worker finishes the message, or if the
@@ -650,6 +665,11 @@ impl Mailbox {
     /// The number of messages that count against `max_messages`. This includes dead letters and scheduled messages.
     pub fn count(&self) -> u64 {
         (self.messages.len() + self.dead.len()) as u64 + self.scheduled.count()
+    }
+
+    /// Whether the mailbox is neither paused, nor closed, nor in the middle of a chore.
+    pub fn is_delivering(&self) -> bool {
+        !self.paused && self.closed.is_none() && self.chores.is_empty()
     }
 
     /// Whether the mailbox is closed, and all its content is to be deleted.

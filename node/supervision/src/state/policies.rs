@@ -82,7 +82,7 @@ impl Cluster {
 
     /// Whether the children that depend on this member may start. A pool needs one ready worker. Any other supervisor
     /// needs all its children except cron jobs. A process that has ended normally counts as ready. A job counts only
-    /// after it has succeeded. A finishing worker still counts.
+    /// after it has succeeded. A finishing worker still counts, and so does a pool whose workers all sleep.
     pub(crate) fn is_available(&self, path: &Path) -> bool {
         if self.serves_while_finishing(path) {
             return true;
@@ -101,17 +101,21 @@ impl Cluster {
             Body::Process(process) if process.spec.job.is_some() && self.is_excused(path) => true,
             _ if is_finished(member) => has_succeeded(member),
             Body::Process(process) if process.spec.job.is_some() => false,
-            Body::Process(_) => self.healthy_run(path).is_some(),
+            Body::Process(_) => self.healthy_run(path).is_some() || self.is_asleep(path),
             Body::Supervisor(supervisor) if !supervisor.is_up() => false,
             Body::Supervisor(_) if member.is_template() && !self.index.links.on_every_node.contains(path) => true,
             Body::Supervisor(supervisor) => {
-                let mut children = supervisor.children.iter().map(|id| path.child(id));
+                let children = || supervisor.children.iter().map(|id| path.child(id));
                 if supervisor.is_pool || member.is_template() {
-                    children.any(|worker| self.is_available(&worker))
+                    // Sleepers say nothing while another worker tries to get ready, because it may have a new version.
+                    let is_asleep = |worker: &Path| self.member(worker).is_some_and(Member::is_asleep);
+                    let is_held = |worker: &Path| self.member(worker).is_some_and(Member::is_held);
+                    let sleeps = children().all(|worker| is_asleep(&worker) || is_held(&worker));
+                    children().any(|worker| self.is_available(&worker) && (sleeps || !is_asleep(&worker)))
                 } else {
                     // Check the children in reverse order. The last one usually becomes ready last, so `all` can stop
                     // early.
-                    children
+                    children()
                         .rev()
                         .all(|child| self.is_available(&child) || self.stays_cron_job(&child))
                 }

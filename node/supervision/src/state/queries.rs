@@ -9,7 +9,7 @@ use crate::state::cluster::{
 
 /// Whether a member runs or will run. This is false if the member or a supervisor above it was stopped by an operator,
 /// is being removed, or has ended for good. A member that has ended while its supervisor is not up may still run,
-/// because the supervisor starts all its children when it starts again.
+/// because the supervisor starts all its children when it starts again. A sleeping worker does not count.
 pub(crate) fn is_to_run(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else {
         return false;
@@ -18,12 +18,12 @@ pub(crate) fn is_to_run(cluster: &Cluster, path: &Path) -> bool {
         member.down_reason(),
         Some(DownReason::Finished | DownReason::Rule | DownReason::Failed)
     );
-    let is_over = has_ended && parent_is_up(cluster, path);
+    let is_over = (has_ended && parent_is_up(cluster, path)) || member.is_asleep();
     !member.is_held() && !member.removed && !is_over && path.parent().is_none_or(|parent| is_to_run(cluster, &parent))
 }
 
-/// Whether a member should run. It should, unless it or a supervisor above it is being removed, was stopped on purpose
-/// or has finished.
+/// Whether a member should run. It should, unless it or a supervisor above it is being removed, was stopped on purpose,
+/// has finished or sleeps.
 pub(crate) fn is_meant_to_run(cluster: &Cluster, path: &Path) -> bool {
     let Some(member) = cluster.member(path) else {
         return false;
@@ -69,6 +69,7 @@ pub(crate) fn returns(stopping: Option<StopReason>) -> bool {
             | StopReason::Move
             | StopReason::Rebalance
             | StopReason::Skipped
+            | StopReason::Sleep
             | StopReason::Timeout,
         ) => false,
     }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use pando_protocol::ids::{ChildId, Path};
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::{CHANGED_HOME, ChildSpec, ProcessSpec, Ready, SupervisorSpec, TreeSpec, Work, find_cycle};
+use pando_protocol::spec::{
+    CHANGED_HOME, ChildSpec, MailboxSpec, ProcessSpec, Ready, SupervisorSpec, TreeSpec, Work, find_cycle,
+};
 
 use crate::placement::fit::has_labels;
 use crate::state::cluster::{Body, Cluster, DownReason, Member, Node, Process, ProcessPhase, Stage, Supervisor};
@@ -616,7 +618,10 @@ fn process_keys(known: &ProcessSpec, spec: &ProcessSpec, keys: &mut Vec<String>)
     push_if(keys, known.place != *place, "place");
     push_if(keys, known.on_exit != *on_exit, "on_exit");
     push_if(keys, known.on_disconnect != *on_disconnect, "on_disconnect");
-    push_if(keys, known.mailbox != *mailbox, "mailbox");
+    let [old, new] =
+        [&known.mailbox, mailbox].map(|mailbox| mailbox.clone().map(|mailbox| MailboxSpec { sleep: None, ..mailbox }));
+    push_if(keys, old != new, "mailbox");
+    push_if(keys, known.sleep() != spec.sleep(), "sleep");
     push_if(keys, known.redirect_stderr != *redirect_stderr, "redirect_stderr");
     push_if(keys, known.log_size != *log_size, "log_size");
     push_if(keys, known.reads_problems != *reads_problems, "reads_problems");
@@ -656,12 +661,16 @@ pub(crate) fn needs_restart(cluster: &Cluster, known: &Process, spec: &ProcessSp
         ("service.proxy_protocol", _) => true,
         ("alive", _) if known.spec.watchdog() != spec.watchdog() => true,
         ("mailbox", _) => known.spec.mailbox.is_some() != spec.mailbox.is_some(),
+        ("sleep", _) => false,
         // These keys take effect only when a process starts. That includes `on_disconnect`, which the guard process
         // receives only at that moment.
         ("command" | "env" | "cwd" | "redirect_stderr" | "reads_problems" | "on_disconnect", _) => true,
         _ if !updates_in_place => true,
         // If a child still waits to start, a restart interrupts nothing, and it ends the child's backoff.
         (_, ProcessPhase::Pending(_) | ProcessPhase::Down(DownReason::Supervisor | DownReason::Failed)) => true,
+        // A sleeping worker cannot show that the change works, so its pool needs a trial.
+        (_, ProcessPhase::Down(DownReason::Asleep)) => true,
+        (_, ProcessPhase::Assigned(run)) if run.stops_for_sleep() => true,
         (_, ProcessPhase::Assigned(run)) if run.stage == Stage::Assigned && !run.delay.is_zero() => true,
         // These keys decide whether an ended child restarts. If the child stayed down, changing one starts it again.
         ("restart" | "normal_exit" | "on_exit", ProcessPhase::Down(DownReason::Finished | DownReason::Rule)) => true,

@@ -26,7 +26,7 @@ pub(crate) fn stays_down_in_recovery(cluster: &Cluster, child: &Path) -> Option<
         DownReason::Supervisor if is_temporary && member.supervisor().is_some() && has_run(cluster, child) => {
             Some(DownReason::Finished)
         }
-        DownReason::Failed | DownReason::Supervisor | DownReason::Held => None,
+        DownReason::Failed | DownReason::Supervisor | DownReason::Held | DownReason::Asleep => None,
     }
 }
 

@@ -196,18 +196,11 @@ fn next_workers(cluster: &Cluster, at: &Path) -> Option<Path> {
         (
             has_service,
             is_needed,
-            busy_since(cluster, worker).unwrap_or(Duration::MAX),
+            cluster.busy_since(worker).unwrap_or(Duration::MAX),
         )
     })?;
     let pool = next.parent().filter(|parent| stops_side_by_side(cluster, parent));
     Some(pool.unwrap_or_else(|| next.clone()))
-}
-
-/// When a worker got the oldest message that it holds.
-fn busy_since(cluster: &Cluster, worker: &Path) -> Option<Duration> {
-    let (_, run) = cluster.ready_worker(worker)?;
-    let (delivery, _) = run.held.get_min()?;
-    Some(cluster.session(&run.node, run.session)?.deliveries.get(delivery)?.at)
 }
 
 /// Whether a process that should keep running waits for a start. The workers that stop first do not count.

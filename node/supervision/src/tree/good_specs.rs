@@ -128,7 +128,7 @@ fn holds_up(cluster: &Cluster, path: &Path) -> bool {
     }
     match member.down_reason() {
         None | Some(DownReason::Failed) => true,
-        Some(DownReason::Held) => false,
+        Some(DownReason::Held | DownReason::Asleep) => false,
         Some(DownReason::Supervisor) => is_meant_to_run(cluster, path),
         Some(DownReason::Finished | DownReason::Rule) => {
             let has_ended_well = matches!(

@@ -77,6 +77,7 @@ pub(super) fn look_again(change: &mut Transition<'_>, path: &Path) {
     let is_last = change.cluster.rollouts.queues()[&scope].on_probation.len() == 1;
     let may_go_on = has_passed && is_last && change.cluster.rollouts.goes_on_by_itself(&scope);
     change.cluster.records().rollouts.set_process(path, replacement);
+    change.review_sleep_of(path);
     forgive_relapses(change, path);
     if may_go_on {
         let resumed = Rollout {

@@ -26,7 +26,7 @@ pub(super) fn may_return(cluster: &Cluster, path: &Path) -> bool {
             member.delays >= CRASH_LOOP || member.downtime.is_some() || !goes_on(cluster, path)
         }
         Some(DownReason::Failed) => true,
-        Some(DownReason::Finished | DownReason::Rule | DownReason::Held) => false,
+        Some(DownReason::Finished | DownReason::Rule | DownReason::Held | DownReason::Asleep) => false,
     };
     cluster.follows(KEEP_OLD_COPIES)
         && is_in_trouble

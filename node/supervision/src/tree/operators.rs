@@ -214,6 +214,7 @@ impl Transition<'_> {
         }
         let mut workers = cluster.walk(path);
         workers.retain(|worker| cluster.process(worker).is_some() && !is_held_or_removed(cluster, worker));
+        workers.retain(|worker| !cluster.is_asleep(worker));
         workers.iter().find(|worker| cluster.healthy_run(worker).is_some())?;
         for worker in &workers {
             self.forgive(worker);
@@ -237,6 +238,7 @@ impl Transition<'_> {
 
     fn restart_now(&mut self, path: &Path) {
         review_planned_work_below(self, path);
+        self.end_sleep(path);
         let member = self.member(path);
         member.hold = Hold::None;
         match &member.body {

@@ -131,7 +131,7 @@ impl Transition<'_> {
     /// Begins, ends or adjusts the downtime of a member, so that it fits the member's state and spec.
     fn review_downtime(&mut self, path: &Path) {
         let pace = match self.cluster.recovery_of(path) {
-            Some(pace) if is_meant_to_run(&self.cluster, path) => pace,
+            Some(pace) if is_meant_to_run(&self.cluster, path) || self.cluster.is_asleep(path) => pace,
             Some(_) | None => return self.cluster.set_downtime(path, None),
         };
         let failure = self.cluster.member(path).and_then(Member::failure).cloned();

@@ -385,10 +385,11 @@ impl RolloutPlanner<'_> {
         if cluster.healthy_run(path).is_some() {
             return false;
         }
-        matches!(self.origin, SpecOrigin::Revert(_))
-            || member.delays >= CRASH_LOOP
+        let is_down_anyway = member.delays >= CRASH_LOOP
             || member.down_reason().is_some_and(|why| why != DownReason::Supervisor)
-            || !goes_on(cluster, path)
+            || !goes_on(cluster, path);
+        matches!(self.origin, SpecOrigin::Revert(_))
+            || (is_down_anyway && !member.is_asleep())
             || cluster.rollouts.is_unproven(path)
     }
 }

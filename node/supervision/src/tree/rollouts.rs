@@ -39,6 +39,7 @@ use crate::tree::new_workers::{doubts_in_words, is_doubtful_worker, only_rejects
 use crate::tree::old_copies::{awaits_new_worker, still_down};
 use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::rollout_plan::RolloutPlan;
+use crate::tree::sleep::{SleeperTurn, turn_of_sleeper};
 use crate::versions::{
     AUTOMATIC_FOLLOW_UPS, COUNT_UNREADY_RUNS, DEADLINE_AFTER_OLD_RUN, FINISH_HALTED_UPDATES, FINISHED_STAYS_PASSED,
     TAKE_TURNS, UPDATE_AWAITS_LIVENESS,
@@ -185,6 +186,14 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
         } else {
             None
         };
+        let (next, sleeper_turn) = match next
+            .as_ref()
+            .and_then(|next| turn_of_sleeper(&change.cluster, scope, next))
+        {
+            Some(SleeperTurn::After(awake)) => (Some(awake), None),
+            Some(SleeperTurn::Wait) => (None, None),
+            turn => (next, turn),
+        };
         match (queues.on_probation.get_min().cloned(), next) {
             _ if change.is_step_over() => return Some(now + NEXT_STEP),
             (Some((due, path)), _) if due <= now => review(change, &path),
@@ -202,6 +211,9 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
                         .get(scope)
                         .and_then(|queues| queues.on_probation.get_min());
                     return watched.map(|(due, _)| *due).into_iter().chain([now + RECHECK]).min();
+                }
+                if matches!(sleeper_turn, Some(SleeperTurn::Trial)) {
+                    change.end_sleep(&next);
                 }
                 replace(change, &next, policy);
             }
@@ -397,6 +409,9 @@ fn replace(change: &mut Transition<'_>, path: &Path, policy: UpdatePolicy) {
 /// Recomputes the stage of a process in its rolling update. If the new version keeps failing or has not become healthy
 /// in time, this halts or reverts the update.
 fn review(change: &mut Transition<'_>, path: &Path) {
+    if change.end_probation_of_sleeper(path) {
+        return;
+    }
     let Some(mut replacement) = change.cluster.rollouts.processes().get(path).cloned() else {
         return;
     };
@@ -406,6 +421,7 @@ fn review(change: &mut Transition<'_>, path: &Path) {
     let failure = judge(&change.cluster, path, &mut replacement, rollout.policy);
     let scope = replacement.scope.clone();
     change.cluster.records().rollouts.set_process(path, replacement);
+    change.review_sleep_of(path);
     forgive_relapses(change, path);
     if let Some(what) = failure {
         let last = change
@@ -454,12 +470,17 @@ pub(super) fn judge(
     let member = cluster.member(path).filter(|member| !member.removed);
     let gave_up = member.is_some_and(has_given_up);
     let has_finished = !gave_up && member.and_then(Member::down_reason) == Some(DownReason::Finished);
+    let is_waking = member.is_some_and(Member::was_woken)
+        && cluster
+            .run(path)
+            .is_none_or(|run| !matches!(run.stage, Stage::Ready { .. }));
     match &mut replacement.stage {
         ReplacementStage::Outdated { is_down, .. } => {
-            *is_down = healthy.is_none() && !cluster.run(path).is_some_and(Run::awaits_dependency);
+            let only_waits = cluster.run(path).is_some_and(Run::awaits_dependency);
+            *is_down = healthy.is_none() && !only_waits && !member.is_some_and(Member::is_asleep) && !is_waking;
             return None;
         }
-        ReplacementStage::Passed if healthy.is_some() || !(gave_up || is_to_run(cluster, path)) => {}
+        ReplacementStage::Passed if healthy.is_some() || is_waking || !(gave_up || is_to_run(cluster, path)) => {}
         // A process that has exited normally is no longer healthy, but its update still counts as successful. Checking
         // it again would be pointless, because the rolling update accepts a finished process at once.
         ReplacementStage::Passed if has_finished && cluster.follows(FINISHED_STAYS_PASSED) => {}
@@ -541,7 +562,7 @@ pub(crate) fn has_given_up(member: &Member) -> bool {
     match member.down_reason() {
         Some(DownReason::Failed | DownReason::Rule) => true,
         Some(DownReason::Finished) => !has_succeeded(member),
-        Some(DownReason::Held | DownReason::Supervisor) | None => false,
+        Some(DownReason::Held | DownReason::Supervisor | DownReason::Asleep) | None => false,
     }
 }
 

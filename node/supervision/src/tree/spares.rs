@@ -61,6 +61,7 @@ impl Transition<'_> {
         };
         self.put_child(path, &child);
         self.process(path).is_spare = true;
+        self.end_sleep(path);
         if self.cluster.follows(SPARES_AWAIT_JOBS)
             && let Some(old) = model_of_spares(&self.cluster, pool)
         {

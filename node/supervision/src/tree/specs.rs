@@ -36,6 +36,7 @@ use crate::tree::jobs::keeps_spec;
 use crate::tree::left_data::LeftByChange;
 use crate::tree::rollout_plan::ensure_old_version_stays;
 use crate::tree::rollouts::begin_rollouts;
+use crate::tree::sleep::is_key_of_mailbox;
 use crate::versions::{
     CONVERT_POOLS, MAILBOXES, NOTE_REPAIRS, PURGE_DELETED_TREES, REINDEX_SPARES, STORE_EVERY_NEW_SPEC, UPDATE_IN_PLACE,
     WIDER_SPEC_VALUES,
@@ -177,6 +178,7 @@ impl Transition<'_> {
         left.add_returns(&self.cluster, &differences, &newly_tied);
         left.add_unclaimed(&self.cluster, &differences);
         left.attach_to(&mut differences);
+        self.wake_for_trials(&differences);
         self.start_root(&root);
         self.end_delays(&differences);
         self.run_failed_jobs(&spec, origin);
@@ -254,7 +256,7 @@ impl Transition<'_> {
     /// that member may have caused the backoff.
     fn end_delays(&mut self, differences: &[Difference]) {
         for Difference { path, what, keys, .. } in differences {
-            let is_about_mail = !keys.is_empty() && keys.iter().all(|key| key.starts_with("mailbox"));
+            let is_about_mail = !keys.is_empty() && keys.iter().all(|key| is_key_of_mailbox(key));
             if *what == DifferenceKind::Added || is_about_mail {
                 continue;
             }
@@ -417,10 +419,16 @@ impl Transition<'_> {
     fn put_process(&mut self, path: &Path, child: &ChildSpec, spec: &Arc<ProcessSpec>) {
         let spec = &self.spec_change.kept_back(path).unwrap_or(spec).clone();
         let Some(member) = self.cluster.member(path) else {
-            return self.add(path, Some(child), Body::Process(new_process(spec)));
+            self.add(path, Some(child), Body::Process(new_process(spec)));
+            // Only the first worker of a pool starts, to show that the program works.
+            if self.cluster.sleeping_mailbox_of(path).is_some_and(|at| at != *path) && path.index() != Some(0) {
+                self.set_down(path, DownReason::Asleep);
+            }
+            return;
         };
         let mut keys = own_keys(member, Some(child));
         let was_spare = member.is_spare();
+        let is_asleep = member.is_asleep();
         let returns = member.removed && self.cancel_removal(path);
         if was_spare {
             self.process(path).is_spare = false;
@@ -428,6 +436,9 @@ impl Transition<'_> {
         // Refresh the process's entries in the cluster's indexes even if its spec is unchanged. They also depend on the
         // supervisors above it, which may have changed.
         self.reindex(path);
+        if is_asleep && self.cluster.sleeping_mailbox_of(path).is_none() {
+            self.end_sleep(path);
+        }
         if !keys.is_empty() {
             self.update_own(path, child);
         }
@@ -455,7 +466,7 @@ impl Transition<'_> {
                 self.touch(&node, session);
             }
         }
-        if returns || restarts || keys.iter().any(|key| key != "mailbox") {
+        if returns || restarts || keys.iter().any(|key| !is_key_of_mailbox(key)) {
             self.forgive(path);
         }
         if returns || restarts {
@@ -482,6 +493,7 @@ impl Transition<'_> {
         }
         self.process(path).refusals.clear(); // The failed starts were those of the old spec.
         self.process(path).passed_jobs.clear();
+        self.process(path).was_woken = false;
         self.cluster.update_refused(path);
         let process = self.process(path);
         match process.phase {
@@ -497,7 +509,7 @@ impl Transition<'_> {
             ) => {
                 process.phase = ProcessPhase::Down(DownReason::Supervisor);
             }
-            ProcessPhase::Down(DownReason::Held) => {}
+            ProcessPhase::Down(DownReason::Held | DownReason::Asleep) => {}
         }
     }
 
@@ -792,6 +804,7 @@ fn new_process(spec: &Arc<ProcessSpec>) -> Process {
         passed_jobs: BTreeSet::new(),
         is_spare: false,
         home: None,
+        was_woken: false,
     }
 }
 

@@ -25,7 +25,8 @@ use crate::state::transition::Transition;
 use crate::tree::ended_on_purpose::stays_down_in_recovery;
 
 impl Transition<'_> {
-    /// Starts a member that is down and everything below it, unless an operator has stopped the member.
+    /// Starts a member that is down and everything below it, unless an operator has stopped the member. Sleeping
+    /// workers stay asleep.
     pub fn start(&mut self, path: &Path) {
         self.start_after(path, Duration::ZERO);
     }
@@ -41,7 +42,7 @@ impl Transition<'_> {
         let held = member.is_held();
         match &mut member.body {
             Body::Process(process) => match process.phase {
-                ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) => {}
+                ProcessPhase::Assigned(_) | ProcessPhase::Pending(_) | ProcessPhase::Down(DownReason::Asleep) => {}
                 ProcessPhase::Down(_) if held => process.phase = ProcessPhase::Down(DownReason::Held),
                 ProcessPhase::Down(_) => self.start_process(path, start_delay),
             },

@@ -16,7 +16,7 @@ use crate::types::spelling::is_one_typo_from;
 ///
 /// Normally, a spec key with a non-string value inside `env` is reported as being in the wrong table. These keys
 /// are exempt because they were added in later releases, and older specs may use them as variable names.
-const KEYS_THAT_MAY_BE_VARIABLES: [&str; 14] = [
+const KEYS_THAT_MAY_BE_VARIABLES: [&str; 15] = [
     "edition",
     "log_size",
     "reads_problems",
@@ -31,6 +31,7 @@ const KEYS_THAT_MAY_BE_VARIABLES: [&str; 14] = [
     "network",
     "stop_group",
     "confine",
+    "sleep",
 ];
 
 impl SpecReader<'_> {

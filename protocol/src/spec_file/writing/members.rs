@@ -12,7 +12,7 @@ use crate::types::signal::Signal;
 use crate::types::spec::{
     Attempts, Backoff, CheckHeaders, ChildSpec, Command, Confine, ExitMatch, Intensity, LivenessCheck, MailboxSpec,
     NetworkCheck, OnDisconnect, Pool, ProcessSpec, Ready, Recover, Restart, ScheduleSpec, ServiceSpec, Shutdown,
-    Strategy, SupervisorSpec, TreePolicies, TreeSpec, UpdatePolicy, Work, Written,
+    SleepSpec, Strategy, SupervisorSpec, TreePolicies, TreeSpec, UpdatePolicy, Work, Written,
 };
 
 /// Keys with their values, in the order in which they are written.
@@ -409,6 +409,10 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
             "mailbox",
             mailbox.as_ref().map(|mailbox| mailbox_table(mailbox, schedules)).into(),
         ),
+        (
+            "sleep",
+            mailbox.as_ref().and_then(|mailbox| mailbox.sleep).map(sleep).into(),
+        ),
         ("sends_to", texts(sends_to)),
     ];
     if let Some(job) = job {
@@ -584,6 +588,8 @@ fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
             keep_results,
             ref on_dead_letter,
             finish_within,
+            rate,
+            sleep: _,
         } = *mailbox;
         vec![
             ("max_attempts", attempts(max_attempts)),
@@ -591,6 +597,7 @@ fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
             ("retry_delay", time(retry_delay)),
             ("handling_timeout", time(handling_timeout)),
             ("finish_within", time(finish_within)),
+            ("rate", rate.map(|rate| rate.to_string()).into()),
             ("prefetch", prefetch.into()),
             ("max_messages", max_messages.into()),
             ("max_bytes", size(max_bytes)),
@@ -612,6 +619,10 @@ fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
         defaults.retain(|default| newer.contains(default));
     }
     table([changed(keys(mailbox), &defaults), vec![schedules]].concat())
+}
+
+fn sleep(SleepSpec { after, keep }: SleepSpec) -> Value {
+    json!({ "after": time(after), "keep": keep })
 }
 
 fn schedule(schedule: &ScheduleSpec) -> Keys {

@@ -335,6 +335,14 @@ fields! {
     1164 RunTemporaryFolder: Detail since 10, "the temporary folder of a run";
     1165 GuardConfines: Detail since 10, "whether a guard can confine children";
 
+    // Sleep and rates: 1180 to 1199.
+    1180 SleepKey: Demand since 10, "the key sleep";
+    1181 RateKey: Demand since 10, "the key mailbox.rate";
+    1182 IdleSince: Detail since 10, "the time since which a worker has held no message";
+    1183 WasWoken: Detail since 10, "whether a worker was woken from its sleep";
+    1184 RateTurns: Detail since 10, "the last delivery under a rate";
+    1185 AsleepWorkers: Detail since 10, "the number of sleeping workers";
+
     // Problems: 1050 to 1059.
     1050 ProblemAffects: Detail since 10, "the subjects that a problem affects";
 

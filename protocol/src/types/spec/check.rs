@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Attempts, AutoShutdown, Backoff, ChildSpec, Intensity, MAX_ATTEMPTS, MAX_BACKOFF, MAX_FACTOR, MAX_JITTER,
-    MAX_MAX_RESTARTS, MAX_MEMBERS, MAX_MESSAGES, MAX_PREFETCH, MAX_TIME, MIN_BACKOFF, MailboxSpec, Pool, Restart,
-    SupervisorSpec, TreeSpec, Work, budget,
+    MAX_MAX_RESTARTS, MAX_MEMBERS, MAX_MESSAGES, MAX_PREFETCH, MAX_RATE, MAX_TIME, MIN_BACKOFF, MailboxSpec, Pool,
+    Restart, SupervisorSpec, TreeSpec, Work, budget,
 };
 use crate::types::ids::{MAX_DEPTH, Path};
 use crate::types::spec::files::MAX_TREE_FILES;
@@ -23,6 +23,7 @@ mod notices;
 mod on_demand;
 mod ports;
 pub(super) mod process;
+mod sleep;
 
 /// A mistake that the validation of a whole spec has found.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -163,6 +164,7 @@ impl Check {
                 self.members += 1;
                 self.process(at, spec);
                 self.ports(at, spec, None);
+                self.sleep(at, child, spec, 1);
                 if let Some(intensity) = spec.intensity {
                     self.intensity(at, intensity);
                     self.own_budget(at, intensity, child);
@@ -191,6 +193,7 @@ impl Check {
         self.intensity(at, pool.intensity);
         self.process(at, &pool.process);
         self.ports(at, &pool.process, Some(pool.count));
+        self.sleep(at, child, &pool.process, pool.count);
         // `as_supervisor` creates one child for each worker. So the size of the pool is checked first, because billions
         // of children would not fit into memory.
         if pool.count as usize <= MAX_MEMBERS
@@ -227,6 +230,8 @@ impl Check {
             keep_results,
             on_dead_letter: _,
             finish_within,
+            rate,
+            sleep: _,
         } = mailbox;
         match max_attempts {
             Attempts::Unlimited if retry_delay.is_zero() => {
@@ -267,6 +272,9 @@ impl Check {
         self.count(at, "mailbox.max_node_losses", *max_node_losses, 1..=MAX_ATTEMPTS);
         if let Some(most) = max_crashes {
             self.count(at, "mailbox.max_crashes", *most, 1..=MAX_ATTEMPTS);
+        }
+        if let Some(rate) = rate {
+            self.count(at, "mailbox.rate", rate.messages(), 1..=MAX_RATE);
         }
     }
 

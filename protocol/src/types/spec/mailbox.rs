@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Backoff, MAX_BACKOFF};
+use super::{Backoff, DeliveryRate, MAX_BACKOFF, SleepSpec};
 use crate::types::codec::table as added;
 use crate::types::ids::Path;
 
@@ -75,6 +75,12 @@ pub struct MailboxSpec {
     /// How long a worker may take to finish its messages before a planned stop sends the stop signal. Default zero.
     #[serde(default, with = "added::FinishWithinKey")]
     pub finish_within: Duration,
+    /// The most messages that all workers together get. Default `None`.
+    #[serde(default, with = "added::RateKey")]
+    pub rate: Option<DeliveryRate>,
+    /// The key `sleep` of the worker or pool. Default `None`.
+    #[serde(default, with = "added::SleepKey")]
+    pub sleep: Option<SleepSpec>,
 }
 
 /// How many attempts a message is given.
@@ -113,6 +119,8 @@ impl Default for MailboxSpec {
             keep_results: Duration::ZERO,
             on_dead_letter: None,
             finish_within: Duration::ZERO,
+            rate: None,
+            sleep: None,
         }
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::super::measured::Measured;
 use super::super::python::{MESSAGES, program};
-use super::super::rows::{Peer, Row};
+use super::super::rows::{Peer, Row, Subject};
+use super::super::sleep::BURST;
 use super::programs::{Home, look_for, wait_for};
 use pando_tests::cluster::free_address;
 
@@ -15,7 +16,7 @@ const UP_WITHIN: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// Something is not installed, or the run has failed.
-pub fn run(peer: Peer) -> Result<Measured, String> {
+pub fn run(peer: Peer, subject: Subject) -> Result<Measured, String> {
     let (redis, python) = (
         look_for("redis-server", "redis-server")?,
         look_for("python3", "python3")?,
@@ -43,18 +44,26 @@ pub fn run(peer: Peer) -> Result<Measured, String> {
     home.start(&mut server, "redis.log")?;
     wait_for("Redis", UP_WITHIN, || TcpStream::connect(&address).ok())?;
 
+    let (row, script, messages) = match subject {
+        Subject::Burst => (
+            Row::Burst,
+            program(&library).with_file_name("celery_burst.py"),
+            BURST.to_string(),
+        ),
+        _ => (Row::Python, program(&library), MESSAGES.to_string()),
+    };
     let mut client = home.command(&python);
     client
-        .arg(program(&library))
+        .arg(script)
         .env("BENCH_REDIS", port)
         .env("BENCH_FOLDER", home.path());
-    let said = home.output(client.env("BENCH_MESSAGES", MESSAGES.to_string()))?;
+    let said = home.output(client.env("BENCH_MESSAGES", messages))?;
     let mut measured = Measured::default();
     measured.put(
-        Row::Python,
+        row,
         said.trim()
             .parse()
-            .map_err(|_| format!("{library} printed {said:?} for its rate"))?,
+            .map_err(|_| format!("{library} printed {said:?} for its figure"))?,
     );
     Ok(measured)
 }

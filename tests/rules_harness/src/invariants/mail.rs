@@ -213,7 +213,11 @@ fn credit(mailbox: &Mailbox, worker: &Worker) -> u64 {
         Some(_) if worker.is_paused() || worker.slowed() == Slowed::Retries => 0,
         Some(run) if run.readiness.starts && !worker.is_sick() => {
             let in_doubt = worker.faults.is_some() || mailbox.workers.values().any(|worker| !worker.streak.is_empty());
-            let ahead = if in_doubt { 0 } else { run.pace.ahead };
+            let ahead = if in_doubt || mailbox.spec.rate.is_some() {
+                0
+            } else {
+                run.pace.ahead
+            };
             u64::from(run.readiness.prefetch.min(mailbox.spec.prefetch).max(1)) + u64::from(ahead)
         }
         Some(_) => 1,
@@ -354,6 +358,7 @@ pub(super) fn no_message_waits_that_a_free_worker_could_take(cluster: &Cluster) 
             || mailbox.closed.is_some()
             || !mailbox.chores.is_empty()
             || !mailbox.overfull_targets.is_empty()
+            || super::sleep::waits_for_rate(cluster, mailbox)
         {
             return Ok(());
         }

@@ -19,7 +19,7 @@ use pando_supervision::cluster::{
 use pando_supervision::state::clients::REPLY_BYTES_KEPT;
 
 use super::policies::{is_new_spare, was_reached_by_update};
-use super::{Broken, drains, good_specs, jobs, mail, policies, ports, processes};
+use super::{Broken, drains, good_specs, jobs, mail, policies, ports, processes, sleep};
 
 /// Checks what must hold between a state and the one after it.
 ///
@@ -37,7 +37,19 @@ pub fn check_step(before: &Cluster, after: &Cluster) -> Result<(), Vec<Broken>> 
 type StepInvariant = fn(&Cluster, &Cluster) -> Result<(), Broken>;
 
 /// Every invariant of a step, by its name.
-const ALL: [(&str, StepInvariant); 29] = [
+const ALL: [(&str, StepInvariant); 32] = [
+    (
+        "only a proven idle worker goes to sleep",
+        sleep::only_a_proven_idle_worker_goes_to_sleep,
+    ),
+    (
+        "a sleep charges and counts nothing",
+        sleep::a_sleep_charges_and_counts_nothing,
+    ),
+    (
+        "each delivery takes a turn of the rate",
+        sleep::each_delivery_takes_a_turn_of_the_rate,
+    ),
     ("the last good spec is kept", good_specs::the_last_good_spec_is_kept),
     (
         "no planned move goes to a taken port",

@@ -29,8 +29,8 @@ const START: Duration = Duration::from_millis(500);
 const SEND_EVERY_MS: u128 = 3_000;
 const CRON_EVERY_MS: u64 = 60_000;
 
-/// The spec of the application in this version.
-pub fn spec(version: &str) -> TreeSpec {
+/// The spec of the application in this version. `sleep` has further keys of the queue workers.
+fn spec(version: &str, sleep: &str) -> TreeSpec {
     let env = format!("env.VERSION = '{version}'");
     let pool = format!("{env}\ncount = 2\nafter = ['db', 'migrate']");
     written(
@@ -42,7 +42,7 @@ pub fn spec(version: &str) -> TreeSpec {
             ),
             ("migrate", &format!("{env}\njob = true\nafter = 'db'")),
             ("web", &format!("{pool}\nports.http = 'auto'\nready.http = '/'")),
-            ("queue", &format!("{pool}\nmailbox = {{}}")),
+            ("queue", &format!("{pool}\nmailbox = {{}}\n{sleep}")),
             ("report", &format!("{env}\ncron = '* * * * *'\nafter = 'db'")),
         ],
     )
@@ -59,6 +59,10 @@ pub struct Application {
     pub broken_node: Option<NodeName>,
     /// Whether no command can be committed.
     pub lacks_leader: bool,
+    /// The key `sleep` of the queue workers, or nothing.
+    pub sleep: &'static str,
+    /// Whether messages are sent.
+    pub is_sending: bool,
     /// The version with which each run has started.
     versions: BTreeMap<Incarnation, String>,
     /// The deliveries that a worker has begun.
@@ -78,10 +82,17 @@ impl Application {
             is_dependency_away: false,
             broken_node: None,
             lacks_leader: false,
+            sleep: "",
+            is_sending: true,
             versions: BTreeMap::new(),
             begun: BTreeSet::new(),
             heard: 0,
         }
+    }
+
+    /// The spec of the application in this version.
+    pub fn spec(&self, version: &str) -> TreeSpec {
+        spec(version, self.sleep)
     }
 
     /// Makes a change that must be accepted.
@@ -128,7 +139,7 @@ impl Application {
     /// Proposes what a leader does by the clock, and sends a message now and then.
     fn lead(&mut self) {
         let sim = &self.world.sim;
-        let sends = sim.now.as_millis().is_multiple_of(SEND_EVERY_MS);
+        let sends = self.is_sending && sim.now.as_millis().is_multiple_of(SEND_EVERY_MS);
         if next_deadline(&sim.cluster).is_some_and(|due| due <= sim.now) {
             self.world.command(Command::Tick);
         }

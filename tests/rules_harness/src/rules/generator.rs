@@ -34,6 +34,8 @@ pub struct Generator {
     recovers: bool,
     /// Whether some processes are workers with `mailbox.finish_within`.
     has_workers: bool,
+    /// Whether those workers sleep and get messages.
+    sleeps: bool,
     /// Every run ends because its reaper is killed: the endings that nobody pays for, again and again.
     reapers_die: bool,
     /// Nodes are drained all the time and have no room to spare: moves wait, and what crashes goes back.
@@ -117,6 +119,7 @@ impl Generator {
             rewrite: |_, _, change| change,
             recovers: seed & super::recovery::SEED_BIT != 0,
             has_workers,
+            sleeps: seed & super::sleep::SEED_BIT != 0,
             rng,
             is_wide,
             reapers_die,
@@ -133,6 +136,9 @@ impl Generator {
     pub fn act(&mut self) -> Result<(), String> {
         if self.sim.log.is_empty() {
             return self.join_or_renew();
+        }
+        if self.sleeps && self.rng.once_in(5) {
+            return super::sleep::pass_mail(&mut self.rng, &mut self.sim);
         }
         match self.rng.below(100) {
             0..12 => self.look(),
@@ -375,6 +381,9 @@ impl Generator {
             && let Change::Apply(spec) = &mut change
         {
             super::finishing::add_mailboxes(&mut spec.root);
+            if self.sleeps {
+                super::sleep::draw_keys(&mut self.rng, &mut spec.root);
+            }
         }
         let client = 1 + self.rng.below(3) as u128;
         if let Change::RemoveDeadNode(node) = &change

@@ -6,7 +6,7 @@ use pando_protocol::mail::Leftover;
 use pando_protocol::message::Change;
 use pando_supervision::report;
 
-use super::application::{Application, BROKEN, DATABASE_NODE, TICK, spec};
+use super::application::{Application, BROKEN, DATABASE_NODE, TICK};
 use super::picture::picture;
 use super::specs::path;
 
@@ -17,6 +17,9 @@ const WELL_WITHIN: Duration = Duration::from_secs(120);
 /// A trouble begins this long after the start of its case.
 const BEGIN: Duration = Duration::from_secs(5);
 const ELECTION: Duration = Duration::from_secs(2);
+
+/// The queue workers never sleep, one of them does, or both do between any two messages.
+pub const SLEEPS: [&str; 3] = ["", "sleep = {}", "sleep.after = '1s'"];
 
 /// What goes wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,11 +85,12 @@ pub fn cases() -> Vec<Case> {
     all
 }
 
-/// The application in its second version. Both versions are good.
-pub fn deployed(skips_checks: bool) -> Application {
+/// The application in its second version. Both versions are good. `sleep` is one of [`SLEEPS`].
+pub fn deployed(sleep: &'static str, skips_checks: bool) -> Application {
     let mut app = Application::new(skips_checks);
+    app.sleep = sleep;
     for version in ["one", "two"] {
-        app.change(Change::Apply(spec(version)));
+        app.change(Change::Apply(app.spec(version)));
         app.run_for(Duration::from_secs(90));
     }
     app
@@ -110,7 +114,7 @@ impl Case {
                 trouble.cause(app, lasted);
             }
             if time == acts_at {
-                action.change().into_iter().for_each(|change| app.change(change));
+                action.change(app).into_iter().for_each(|change| app.change(change));
             }
             app.tick();
             watch(app);
@@ -119,6 +123,11 @@ impl Case {
             if time > end + ANSWERS_WITHIN && !has_answered {
                 verdict = Err("the site does not answer in time".to_owned());
             }
+        }
+        if !app.sleep.is_empty() {
+            // The last message is done after a moment, and then all workers must sleep.
+            app.is_sending = false;
+            app.run_for(Duration::from_secs(70));
         }
         let verdict = verdict.and_then(|()| match action {
             Action::BrokenDeploy => check_old_copies(app),
@@ -160,11 +169,11 @@ impl Trouble {
 }
 
 impl Action {
-    fn change(self) -> Option<Change> {
+    fn change(self, app: &Application) -> Option<Change> {
         Some(match self {
             Self::None => return None,
-            Self::Deploy => Change::Apply(spec("three")),
-            Self::BrokenDeploy => Change::Apply(spec(BROKEN)),
+            Self::Deploy => Change::Apply(app.spec("three")),
+            Self::BrokenDeploy => Change::Apply(app.spec(BROKEN)),
             Self::Revert => Change::Revert {
                 tree: path("/site").tree(),
                 to: None,
@@ -189,8 +198,8 @@ fn check_all_is_well(app: &Application, action: Action) -> Result<(), String> {
     };
     let web_workers = if action == Action::Scale { 3 } else { 2 };
     for (pool, count) in [("/site/web", web_workers), ("/site/queue", 2)] {
-        if app.serving(pool) != vec![version; count] {
-            return Err(format!("{pool} serves {:?}", app.serving(pool)));
+        if versions(app, pool) != vec![version; count] {
+            return Err(format!("{pool} serves {:?}", versions(app, pool)));
         }
     }
     let deployment = report::deployment(cluster, &path("/site")).expect("the tree is there");
@@ -217,10 +226,25 @@ fn check_old_copies(app: &Application) -> Result<(), String> {
     if specs.iter().any(|spec| spec.current && spec.complete) {
         return Err("the broken version is good".into());
     }
-    match ["/site/web", "/site/queue"].map(|pool| app.serving(pool)) {
+    match ["/site/web", "/site/queue"].map(|pool| versions(app, pool)) {
         [web, queue] if web == ["two"] && queue == ["two"] => check_messages(app),
         serving => Err(format!("the pools serve {serving:?}")),
     }
+}
+
+/// The versions of the workers that serve. In an idle pool with `sleep`, those are the ones that sleep.
+fn versions<'a>(app: &'a Application, pool: &str) -> Vec<&'a str> {
+    let cluster = &app.world.sim.cluster;
+    if cluster.awake_workers(&path(pool)).is_none() {
+        return app.serving(pool);
+    }
+    let sleepers = cluster
+        .walk(&path(pool))
+        .into_iter()
+        .filter(|worker| cluster.is_asleep(worker));
+    sleepers
+        .filter_map(|worker| Some(cluster.process(&worker)?.spec.env["VERSION"].as_str()))
+        .collect()
 }
 
 fn check_messages(app: &Application) -> Result<(), String> {

@@ -415,7 +415,9 @@ fn goes_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
             continue;
         };
         match &process.phase {
-            ProcessPhase::Down(DownReason::Held | DownReason::Finished | DownReason::Rule | DownReason::Failed) => {
+            ProcessPhase::Down(
+                DownReason::Held | DownReason::Finished | DownReason::Rule | DownReason::Failed | DownReason::Asleep,
+            ) => {
                 continue;
             }
             ProcessPhase::Assigned(run) if run.stopping.is_none() && !(other.is_within(&parent) && restarts(other)) => {

@@ -397,7 +397,7 @@ fn fits(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         && node.too_old_for(&process.spec).is_none()
 }
 
-fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> ([usize; 5], i64, u32, [usize; 3]) {
+fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> ([usize; 5], i64, u32, [usize; 4]) {
     let Some(process) = cluster.process(path) else {
         return Default::default();
     };
@@ -440,6 +440,14 @@ fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         .filter(|other| destination(cluster, other) == Some(name))
         .count();
     let failed = failed_nodes(cluster, path);
+    let endings = cluster.members[path]
+        .history
+        .iter()
+        .filter_map(|entry| entry.cause.innermost());
+    let slept_on = endings
+        .max_by_key(|cause| cause.incarnation)
+        .and_then(|cause| cause.node.as_ref());
+    let lacks_files = process.was_woken && slept_on.is_some_and(|last| last != name);
     let is_last = [
         process.refused_by.contains(name).into(),
         rival_on(cluster, path, name).is_some().into(),
@@ -451,7 +459,7 @@ fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
         is_last,
         preferred,
         penalty,
-        [crowd, workers, others(node, name, run).1 + incoming],
+        [crowd, lacks_files.into(), workers, others(node, name, run).1 + incoming],
     )
 }
 

@@ -150,6 +150,7 @@ fn ledger() -> MailboxCounters {
 
 fn worker() -> Worker {
     let run = WorkerRun {
+        idle_since: None,
         incarnation: Incarnation(5),
         node: node(),
         session: SessionId(3),

@@ -30,6 +30,8 @@ impl StateSampler {
                 (Metric::Dead, row.dead),
             ];
             values.extend(figures.map(|(metric, value)| (metric, row.path.clone(), value)));
+            let awake = cluster.awake_workers(&row.path);
+            values.extend(awake.map(|awake| (Metric::Awake, row.path.clone(), awake as u64)));
         }
         let restarted = cluster.members.iter().filter(|(_, member)| !member.restarts.is_empty());
         let counts = restarted

@@ -4,9 +4,10 @@ use maud::{Markup, html};
 use pando_node_api::problems::blockage;
 use pando_node_api::problems::letter_errors::error_of_attempt;
 use pando_protocol::health::HealthLevel;
-use pando_protocol::mail::MailboxRow;
+use pando_protocol::mail::{MailboxRow, WorkerRow};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::mail::report::{self, Page};
+use pando_supervision::report::sleep::backlog_of_rate;
 
 use super::{PageContent, PageVisit, dead_letters, keys, message, scheduled, trends};
 use crate::web::action::PageAction;
@@ -104,6 +105,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
             @if !row.closed { div.buttons { (toggle(path.clone()).button(visit)) } }
         }
         @if let Some(why) = &row.blocked { p.banner.warning { strong { "Nothing is delivered: " } (sentence(why)) } }
+        @if let Some(why) = backlog_of_rate(&visit.survey.cluster, path) { p.muted { "Its " (why) "." } }
         (problems::banners(path.as_str(), visit))
         div.figures {
             (figure("Waiting", number(row.waiting), ""))
@@ -133,6 +135,9 @@ fn state(row: &MailboxRow, visit: &PageVisit) -> (PageTone, String) {
         Some(health) if row.paused && health.level > HealthLevel::Unknown => (PageTone::Quiet, "paused".into()),
         Some(health) if health.level == HealthLevel::Healthy && blockage(row).is_some() => {
             (PageTone::Warning, "blocked".into())
+        }
+        Some(health) if health.level == HealthLevel::Healthy && row.workers.iter().all(WorkerRow::is_asleep) => {
+            (PageTone::Good, "asleep".into())
         }
         Some(health) => (PageTone::of_health(health), health.word()),
     }
@@ -196,15 +201,16 @@ fn queue(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
 
 fn workers(row: &MailboxRow, visit: &PageVisit) -> Markup {
     let mut workers: Vec<_> = row.workers.iter().collect();
-    workers.sort_by_key(|worker| (!worker.sick, worker.node.is_some()));
+    workers.sort_by_key(|worker| (!worker.sick, worker.is_asleep(), worker.node.is_some()));
     let rows = workers.iter().take(SHOWN).map(|worker| {
         let state = match (worker.sick, &worker.node) {
             _ if visit.survey.leader.is_none() => unknown_badge(),
             (true, _) => badge(PageTone::Bad, "sick"),
+            _ if worker.is_asleep() => badge(PageTone::Quiet, "asleep"),
             (false, None) => badge(PageTone::Warning, "not ready"),
             (false, Some(_)) => badge(PageTone::Good, "ready"),
         };
-        let held = html! { (worker.in_flight) " of " (worker.prefetch) };
+        let held = html! { @if !worker.is_asleep() { (worker.in_flight) " of " (worker.prefetch) } };
         let done = html! { (number(worker.done)) };
         (
             worker.path.to_string(),

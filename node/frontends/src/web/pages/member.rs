@@ -61,6 +61,7 @@ fn buttons(row: &TreeRow, visit: &PageVisit) -> Markup {
     let actions: &[fn(Path) -> PageAction] = match row.state {
         _ if !is_parent_up => &[],
         State::Failed if cluster.downtime(path).is_none() => &[PageAction::Restart],
+        State::Stopped if row.is_asleep() => &[PageAction::Start, PageAction::Stop],
         State::Stopped | State::Finished => &[PageAction::Start],
         _ => &[PageAction::Restart, PageAction::Stop],
     };
@@ -118,6 +119,7 @@ fn figures(row: &TreeRow, visit: &PageVisit) -> Markup {
             (figure("State", trees::state(row, visit), ""))
             @if row.kind == Kind::Supervisor {
                 (trees::share("Children ready", row.alive as usize, row.configured as usize, visit))
+                @if row.asleep() > 0 { (figure("Asleep", number(row.asleep()), "")) }
                 (figure("Restarts in the last minute", number(row.restart_rate), ""))
             } @else {
                 @if row.node.is_some() { (figure("Node", node_link(row.node.as_ref()), "")) }

@@ -144,6 +144,9 @@ pub fn state(row: &TreeRow, visit: &PageVisit) -> String {
     if visit.survey.health(row).is_down(row) {
         return "down".into();
     }
+    if row.is_asleep() {
+        return "asleep".into();
+    }
     variant_name(row.state)
 }
 
@@ -159,6 +162,7 @@ pub fn readiness(row: &TreeRow, visit: &PageVisit) -> Markup {
     html! {
         span.share {
             (bar(tone, row.alive.into(), row.configured.into())) (number(row.alive)) " of " (number(row.configured))
+            @if row.asleep() > 0 { ", " (number(row.asleep())) " asleep" }
         }
     }
 }

@@ -24,6 +24,7 @@ const OF_MAILBOX: &[PlotPlan] = &[
     ),
     ("Dead letters", Unit::Count, &[(Metric::Dead, "")]),
 ];
+const AWAKE_WORKERS: PlotPlan = ("Awake workers", Unit::Count, &[(Metric::Awake, "")]);
 const OF_MEMBER: &[PlotPlan] = &[
     ("Restarts", Unit::Count, &[(Metric::Restarts, "")]),
     ("Memory", Unit::Kibibytes, &[(Metric::Memory, "")]),
@@ -38,7 +39,11 @@ const OF_NODE: &[PlotPlan] = &[
 ];
 
 pub fn of_mailbox(path: &Path, survey: &StateSurvey) -> Markup {
-    plots(OF_MAILBOX, Some(path), survey, |own, _| own == Some(path))
+    let mut plans = OF_MAILBOX.to_vec();
+    if survey.cluster.awake_workers(path).is_some() {
+        plans.insert(1, AWAKE_WORKERS);
+    }
+    plots(&plans, Some(path), survey, |own, _| own == Some(path))
 }
 
 /// The plots of a supervisor show the sum of all members below it.

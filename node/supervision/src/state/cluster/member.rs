@@ -154,6 +154,9 @@ pub struct Process {
     /// The node on which the process stays.
     #[serde(default, with = "added::ChildHome")]
     pub home: Option<Box<super::Home>>,
+    /// Whether this worker was woken from its sleep, and no run has ended since. Such a start makes no events.
+    #[serde(default, with = "added::WasWoken")]
+    pub was_woken: bool,
 }
 
 /// Slots on a node that are reserved for the next run of a child.
@@ -309,6 +312,8 @@ pub enum StopReason {
     Handover,
     /// The worker has stayed sick, and has the key `recover`. Since version 9 of the rules.
     Sick,
+    /// The worker has been idle for `sleep.after`. Since version 10 of the rules.
+    Sleep,
 }
 
 /// Why a member is down.
@@ -324,6 +329,8 @@ pub enum DownReason {
     Rule,
     /// The member has spent its budget or is a failed job, and its siblings keep running. Since version 5 of the rules.
     Failed,
+    /// The worker sleeps until a message wakes it. Since version 10 of the rules.
+    Asleep,
 }
 
 /// A member that starts and restarts its children. It is an inner node of its tree.
@@ -665,6 +672,7 @@ impl StopReason {
             Self::Timeout => "stopped by its timeout",
             Self::Handover => "stopped because its node is upgraded",
             Self::Sick => "restarted because its messages keep failing",
+            Self::Sleep => "put to sleep",
             Self::Skipped => "stopped because its time is skipped",
             Self::Rebalance => "stopped to move to another node",
         }

@@ -37,10 +37,10 @@ fn is_unsettled(path: &Path, member: &Member) -> bool {
     match &member.body {
         Body::Process(process) => match &process.phase {
             ProcessPhase::Pending(_) => true,
-            ProcessPhase::Assigned(run) => !run.serves() || process.spec.job.is_some(),
+            ProcessPhase::Assigned(run) => !(run.serves() || run.stops_for_sleep()) || process.spec.job.is_some(),
             ProcessPhase::Down(_) if process.spec.cron().is_some() || has_succeeded(member) => member.is_postponed(),
             ProcessPhase::Down(DownReason::Finished | DownReason::Rule | DownReason::Failed) => true,
-            ProcessPhase::Down(DownReason::Held | DownReason::Supervisor) => {
+            ProcessPhase::Down(DownReason::Held | DownReason::Supervisor | DownReason::Asleep) => {
                 process.spec.job.is_some() || member.is_postponed()
             }
         },

@@ -26,6 +26,8 @@ pub struct WorkerIndex {
     pub(crate) quiet: OrdSet<Path>,
     /// When the pauses of workers end.
     pub(crate) pause_ends: OrdSet<(Duration, Path)>,
+    /// The workers that may go to sleep, by the time since which they have held no message.
+    pub(crate) idle: OrdSet<(Duration, Path)>,
 }
 
 impl WorkerIndex {
@@ -70,6 +72,11 @@ impl WorkerIndex {
             if belongs {
                 list(set, path.clone(), is_listed);
             }
+        }
+        if let Some(since) = worker.run.as_ref().and_then(|run| run.idle_since)
+            && worker.is_ready()
+        {
+            list(&mut self.idle, (since, path.clone()), is_listed);
         }
         let quiet = worker.quiet.as_ref().and_then(|quiet| quiet.until);
         for end in quiet

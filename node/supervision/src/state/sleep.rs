@@ -1,0 +1,63 @@
+//! Answers questions about the workers with the key `sleep`.
+//! `mail/sleep.rs` decides who sleeps and wakes, and `tree/sleep.rs` carries that out.
+
+use pando_protocol::ids::Path;
+
+use crate::state::cluster::{Cluster, DownReason, Member, Run, StopReason};
+use crate::state::queries::goes_on;
+
+impl Member {
+    /// Whether the member is a worker that sleeps, or whose run is stopping for that.
+    pub fn is_asleep(&self) -> bool {
+        self.down_reason() == Some(DownReason::Asleep) || self.run().is_some_and(Run::stops_for_sleep)
+    }
+
+    /// Whether the member is a worker that was woken, and whose first run since then has not ended.
+    pub fn was_woken(&self) -> bool {
+        self.process().is_some_and(|process| process.was_woken)
+    }
+}
+
+impl Run {
+    /// Whether the run is stopping, because its worker goes to sleep.
+    pub fn stops_for_sleep(&self) -> bool {
+        self.stopping == Some(StopReason::Sleep)
+    }
+}
+
+impl Cluster {
+    /// The mailbox of a worker, if the newest spec of its tree gives it the key `sleep`.
+    pub(crate) fn sleeping_mailbox_of(&self, worker: &Path) -> Option<Path> {
+        let at = self.mailbox_of(worker)?;
+        self.wanted_spec(&at)?.sleep().map(|_| at)
+    }
+
+    /// Whether a worker is asleep, and a message would wake it.
+    pub fn is_asleep(&self, worker: &Path) -> bool {
+        self.member(worker).is_some_and(Member::is_asleep) && goes_on(self, worker)
+    }
+
+    /// Whether a worker was woken, has a node, and is not ready for messages yet.
+    pub(crate) fn is_waking(&self, worker: &Path) -> bool {
+        self.member(worker).is_some_and(Member::was_woken)
+            && self
+                .run(worker)
+                .is_some_and(|run| !run.awaits_dependency() && !self.is_unreachable(run))
+            && self.ready_worker(worker).is_none()
+    }
+
+    /// Whether the workers of a mailbox are only asleep or waking, so that a message would soon be handled.
+    pub fn rests_in_sleep(&self, mailbox: &Path) -> bool {
+        let Some(pool) = self.index.sleep.of(mailbox) else {
+            return self.walk(mailbox).iter().any(|worker| self.is_asleep(worker));
+        };
+        goes_on(self, mailbox) && pool.awake.iter().all(|worker| self.is_waking(worker))
+    }
+
+    /// How many workers of a mailbox are awake. It is `None` if the mailbox lacks the key `sleep`.
+    pub fn awake_workers(&self, mailbox: &Path) -> Option<usize> {
+        self.mailbox(mailbox)?.spec.sleep?;
+        let pool = self.index.sleep.of(mailbox).filter(|_| goes_on(self, mailbox));
+        Some(pool.map_or(0, |pool| pool.awake.len()))
+    }
+}

@@ -1,0 +1,162 @@
+//! Stops the workers that go to sleep, and starts those that wake. See `docs/sleep-and-rates.md`.
+//!
+//! A sleeping worker stays a member of its pool, so its budget, its backoff and its failures stay too. `mail/sleep.rs`
+//! decides by the messages. This module also wakes one worker for each new version, as a *trial*.
+
+use std::collections::BTreeSet;
+
+use pando_protocol::ids::Path;
+use pando_protocol::message::{Difference, DifferenceKind};
+
+use crate::state::agenda::FollowUp;
+use crate::state::cluster::{Cluster, DownReason, Member, ProcessPhase, StopReason};
+use crate::state::rollouts::{Replacement, ReplacementStage};
+use crate::state::subtree::{entries_within, within};
+use crate::state::transition::Transition;
+use crate::tree::isolation::start_if_wanted;
+use crate::tree::rollouts::leave_rollout;
+
+/// What a rolling update does with a sleeping worker whose turn has come.
+pub(super) enum SleeperTurn {
+    /// Another worker has passed, so this one gets the new spec in its sleep.
+    Switch,
+    /// Another worker is on probation.
+    Wait,
+    /// This worker is awake, so it goes first.
+    After(Path),
+    /// The sleeper wakes with the new spec.
+    Trial,
+}
+
+impl Transition<'_> {
+    /// Lets the workers of the changed mailboxes sleep and wake. Returns whether any does.
+    pub(crate) fn review_sleep(&mut self) -> bool {
+        let mut has_changed = false;
+        while let Some(at) = self.agenda.next_sleep_review() {
+            let plan = self.mail().plan_sleep(&at);
+            has_changed |= !plan.to_wake.is_empty() || !plan.to_sleep.is_empty();
+            for worker in &plan.to_sleep {
+                self.stop_run(worker, StopReason::Sleep);
+                self.agenda.add(FollowUp::ReviewMember(worker.clone()));
+            }
+            for worker in &plan.to_wake {
+                self.join_update(&at, worker);
+                self.wake(worker);
+                self.process_for_review(worker).was_woken = true;
+            }
+        }
+        has_changed
+    }
+
+    /// Call this when a worker may have passed its update, because it may then go to sleep.
+    pub(super) fn review_sleep_of(&mut self, worker: &Path) {
+        self.agenda
+            .add_each(FollowUp::Deliver, self.cluster.sleeping_mailbox_of(worker));
+    }
+
+    /// Ends the sleep of a worker, and starts it if its supervisor is up.
+    pub(super) fn wake(&mut self, worker: &Path) {
+        self.end_sleep(worker);
+        start_if_wanted(self, worker);
+    }
+
+    /// Makes a sleeping worker one that its supervisor starts. A run that is stopping for a sleep starts again.
+    pub(super) fn end_sleep(&mut self, worker: &Path) {
+        if !self.cluster.member(worker).is_some_and(Member::is_asleep) {
+            return;
+        }
+        match &mut self.process(worker).phase {
+            ProcessPhase::Assigned(run) => run.stopping = Some(StopReason::Update),
+            phase => *phase = ProcessPhase::Down(DownReason::Supervisor),
+        }
+    }
+
+    /// Wakes one worker of each pool that has got a new spec at once, while all its workers were asleep.
+    pub(super) fn wake_for_trials(&mut self, differences: &[Difference]) {
+        let restarted = differences.iter().filter(|one| {
+            one.what != DifferenceKind::Added
+                && one.at_once.is_none()
+                && !one.keys.iter().all(|key| is_key_of_mailbox(key))
+        });
+        let sleepers = restarted
+            .map(|one| &one.path)
+            .filter(|path| self.cluster.member(path).is_some_and(Member::is_asleep));
+        let mut seen = BTreeSet::new();
+        for worker in Vec::from_iter(sleepers) {
+            if let Some(at) = self.cluster.mailbox_of(worker)
+                && seen.insert(at.clone())
+                && !entries_within(&self.cluster.members, &at).any(|(_, member)| is_awake(member))
+            {
+                self.wake(worker);
+            }
+        }
+    }
+
+    /// A sleeper cannot pass an update. So it wakes as the trial, or leaves the update if that has another worker.
+    /// Returns whether it has left.
+    pub(super) fn end_probation_of_sleeper(&mut self, worker: &Path) -> bool {
+        let is_on_probation = matches!(
+            self.cluster.rollouts.stage(worker),
+            Some(ReplacementStage::OnProbation { .. })
+        );
+        if !is_on_probation || !self.cluster.member(worker).is_some_and(Member::is_asleep) {
+            return false;
+        }
+        self.update_index();
+        let cluster = &*self.cluster;
+        let pool = cluster.mailbox_of(worker).and_then(|at| cluster.index.sleep.of(&at));
+        let has_trial = pool.into_iter().flat_map(|pool| &pool.awake).any(|other| {
+            matches!(
+                cluster.rollouts.stage(other),
+                Some(ReplacementStage::OnProbation { .. } | ReplacementStage::Passed)
+            )
+        });
+        if has_trial {
+            leave_rollout(self, worker);
+        } else {
+            self.wake(worker);
+        }
+        has_trial
+    }
+
+    /// A waking worker joins the update if it has the version that is on probation. Its crashes would otherwise escalate.
+    fn join_update(&mut self, at: &Path, worker: &Path) {
+        let cluster = &*self.cluster;
+        let rollouts = &cluster.rollouts;
+        let is_trial = |(_, one): &(&Path, &Replacement)| matches!(one.stage, ReplacementStage::OnProbation { .. });
+        let trial = entries_within(rollouts.processes(), at).find(is_trial);
+        if let Some((_, trial)) = trial.filter(|_| rollouts.stage(worker).is_none()) {
+            let stage = ReplacementStage::OnProbation {
+                deadline: self.now() + rollouts.scopes()[&trial.scope].policy.within,
+                passes: None,
+            };
+            self.set_replacement(worker, Replacement::new(trial.scope.clone(), u32::MAX, stage));
+        }
+    }
+}
+
+/// What the update of `scope` does with this outdated process. It is `None` if the process is awake.
+pub(super) fn turn_of_sleeper(cluster: &Cluster, scope: &Path, worker: &Path) -> Option<SleeperTurn> {
+    cluster.member(worker).filter(|member| member.is_asleep())?;
+    let at = cluster.mailbox_of(worker)?;
+    let queues = &cluster.rollouts.queues()[scope];
+    if within(&queues.passed, &at).any(|other| cluster.member(other).is_some_and(|other| !other.is_held())) {
+        return Some(SleeperTurn::Switch);
+    }
+    if queues.on_probation.iter().any(|(_, other)| other.is_within(&at)) {
+        return Some(SleeperTurn::Wait);
+    }
+    let awake = entries_within(cluster.rollouts.processes(), &at).find(|(other, one)| {
+        matches!(one.stage, ReplacementStage::Outdated { .. }) && cluster.member(other).is_some_and(is_awake)
+    });
+    Some(awake.map_or(SleeperTurn::Trial, |(other, _)| SleeperTurn::After(other.clone())))
+}
+
+/// Whether a changed key concerns only the mailbox, and so says nothing about the program.
+pub(super) fn is_key_of_mailbox(key: &str) -> bool {
+    key.starts_with("mailbox") || key == "sleep"
+}
+
+fn is_awake(member: &Member) -> bool {
+    member.process().is_some() && !member.is_asleep() && !member.is_held() && !member.removed
+}

@@ -1,0 +1,88 @@
+//! Tests that real workers sleep and wake, that every screen says so, and that a rate spaces their messages.
+
+use pando_tests::cluster::{Cluster, SOON, repository};
+use pando_tests::wait::wait_until_blocking;
+
+use super::edition_2::{read, until_count};
+use super::{apply_with_mailboxes, one_node, pando, spec_file};
+
+/// A message `hold` lasts until the test makes the file `end`.
+const PROGRAM: &str = r#"
+import os, time, pando
+def handle(message):
+    with open("notes/began", "a") as lines:
+        lines.write(os.environ["PANDO_PATH"] + "\n")
+    while message.text == "hold" and not os.path.exists("end"):
+        message.progress()
+        time.sleep(0.05)
+pando.serve(handle)
+"#;
+
+async fn start(cluster: &Cluster, keys: &str) {
+    let (folder, library) = (cluster.folder(), repository().join("protocol/python"));
+    let child = format!("id = 'w'\ncommand = ['python3', 'program']\ncwd = {folder:?}\nenv.PYTHONPATH = {library:?}");
+    // A confined child can make no file in the folder above the data of the nodes.
+    std::fs::create_dir_all(folder.join("notes")).unwrap();
+    spec_file(cluster, "program", PROGRAM);
+    let text = format!("edition = 4\nname = 't'\n[[children]]\n{child}\nupdate.healthy_for = '100ms'\n{keys}");
+    spec_file(cluster, "t.toml", &text);
+    apply_with_mailboxes(cluster, "t.toml").await.with_code(0);
+}
+
+fn until_said(cluster: &Cluster, command: &str, text: &str) {
+    let said = || pando(cluster, command).stdout;
+    wait_until_blocking(text, SOON * 4, said, |said| said.contains(text));
+}
+
+#[tokio::test]
+async fn a_pool_sleeps_grows_with_its_backlog_and_shrinks_beside_a_long_message() {
+    let cluster = Cluster::start().await;
+    start(&cluster, "count = 4\nmailbox = {}\nsleep.after = '500ms'").await;
+    until_said(&cluster, "wait t", "/t is whole: 4 workers asleep");
+    for command in [
+        "status",
+        "tree t",
+        "explain t",
+        "explain t/w/2",
+        "mailbox ls",
+        "mailbox t/w",
+    ] {
+        until_said(&cluster, command, "asleep");
+        let said = pando(&cluster, command).with_code(0).stdout;
+        assert!(
+            !said.contains("stopped") && !said.contains("not ready"),
+            "{command}: {said}"
+        );
+    }
+    pando(&cluster, "status --check").with_code(0);
+    assert!(cluster.node_rows().await.iter().all(|node| node.used == 0));
+
+    for _ in 0..3 {
+        pando(&cluster, "send t/w hold").with_code(0);
+    }
+    let began = || read(&cluster, "notes/began");
+    wait_until_blocking("three workers", SOON * 4, began, |lines| lines.lines().count() == 3);
+    pando(&cluster, "ask t/w short").with_code(0);
+    until_said(&cluster, "status", "3 of 3, 1 asleep");
+    spec_file(&cluster, "end", "");
+    let row = until_count(&cluster, "done", 4);
+    assert_eq!((&row["charged"], &row["redelivered"]), (&0.into(), &0.into()), "{row}");
+    until_said(&cluster, "status", "0 of 0, 4 asleep");
+    let shown = pando(&cluster, "spec t").with_code(0).stdout;
+    assert!(shown.contains("sleep") && shown.contains("500ms"), "{shown}");
+}
+
+#[tokio::test]
+async fn explain_names_the_rate_and_a_new_rate_applies_without_a_restart() {
+    let cluster = one_node().await;
+    start(&cluster, "mailbox.rate = '1/h'").await;
+    let before = cluster.row("/t/w").await.pid;
+    for _ in 0..3 {
+        pando(&cluster, "send t/w short").with_code(0);
+    }
+    until_count(&cluster, "done", 1);
+    until_said(&cluster, "explain t/w", "mailbox.rate = \"1/h\" holds back 2 messages");
+    start(&cluster, "mailbox.rate = '20/s'").await;
+    until_count(&cluster, "done", 3);
+    assert_eq!(cluster.row("/t/w").await.pid, before);
+}

@@ -1,0 +1,80 @@
+//! Gives the workers of the other random command sequences the keys `sleep` and `mailbox.rate`, and sends them messages.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_protocol::mail::{NewMessage, Settlement, Word};
+use pando_protocol::message::Change;
+use pando_protocol::session::Observation;
+use pando_protocol::spec::{Pool, Restart, SleepSpec, SupervisorSpec, Work};
+use pando_supervision::Command;
+
+use super::finishing;
+use super::rng::SeededRng;
+use super::sim::Sim;
+
+/// A generator adds the keys if its seed has this bit.
+pub(super) const SEED_BIT: u64 = 1 << 60;
+
+/// Runs one sequence.
+pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
+    let bases = [super::planned::run, super::policies::run, super::recovery::run];
+    bases[seed as usize % bases.len()](seed | SEED_BIT | finishing::SEED_BIT, commands)
+}
+
+/// Adds the keys to most of the workers that may have them.
+pub(super) fn draw_keys(rng: &mut SeededRng, supervisor: &mut SupervisorSpec) {
+    if supervisor.colocate || supervisor.strategy.is_group() {
+        return;
+    }
+    for child in &mut supervisor.children {
+        let is_permanent = child.restart == Restart::Permanent;
+        let process = match &mut child.work {
+            Work::Supervisor(below) => {
+                draw_keys(rng, below);
+                continue;
+            }
+            Work::Process(process) | Work::Pool(Pool { process, .. }) => Arc::make_mut(process),
+        };
+        let Some(mailbox) = &mut process.mailbox else { continue };
+        let sleep = SleepSpec {
+            after: Duration::from_millis([100, 100, 1_000][rng.below(3)]),
+            keep: u32::from(rng.once_in(4)),
+        };
+        mailbox.sleep = (is_permanent && !rng.once_in(8)).then_some(sleep);
+        mailbox.rate = rng.once_in(4).then(|| "5/s".parse().expect("a rate"));
+    }
+}
+
+/// Sends a few messages to a mailbox, or lets a worker report the result of one.
+pub(super) fn pass_mail(rng: &mut SeededRng, sim: &mut Sim) -> Result<(), String> {
+    let mut held = Vec::new();
+    for (node, runner) in &sim.runners {
+        let session = runner.session.and_then(|id| sim.cluster.session(node, id));
+        let deliveries = session.into_iter().flat_map(|session| &session.deliveries);
+        held.extend(deliveries.map(|(hand, delivery)| (node.clone(), *hand, delivery.is_node_check)));
+    }
+    if let Some((node, hand, is_node_check)) = rng.pick(&held).cloned().filter(|_| !rng.once_in(6)) {
+        let word = match rng.below(6) {
+            _ if is_node_check => Word::Untouched,
+            0 => Word::Failed { error: "no".into() },
+            _ => Word::Done { reply: None },
+        };
+        let runner = sim.runners.get_mut(&node).expect("it is known");
+        runner.say(Observation::Settled(vec![Settlement { hand, word }]));
+        while sim.deliver_one(&node)? {}
+        return Ok(());
+    }
+    let mailboxes = Vec::from_iter(sim.cluster.mail.keys().cloned());
+    let Some(to) = rng.pick(&mailboxes).cloned().filter(|_| rng.once_in(3)) else {
+        // A worker must get ready before it can sleep, which the other commands rarely let it.
+        return sim.advance_to(sim.now + Duration::from_millis(300));
+    };
+    let send = Change::Send {
+        to,
+        messages: vec![NewMessage::of("work"); [1, 1, 2, 20][rng.below(4)]],
+        asks: None,
+    };
+    let write = sim.write(4, send);
+    sim.step(Command::Write(write)).map(drop)
+}
