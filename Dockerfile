@@ -63,6 +63,7 @@ COPY --from=build /image/examples/ examples/
 USER pando
 ENV PANDO_NODE_DATA=/var/lib/pando/data \
     PANDO_NODE_IDENTITY=/var/lib/pando/identity \
+    PANDO_NODE_HIDE=/var/lib/pando \
     PANDO_NODE_LISTEN=0.0.0.0:7400 \
     PANDO_NODE_HTTP=127.0.0.1:7480 \
     PANDO_IDENTITY=/var/lib/pando/admin

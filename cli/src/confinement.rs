@@ -27,9 +27,8 @@ pub async fn warn(connection: &Connection, spec: &TreeSpec, differences: &[Diffe
                 Work::Supervisor(_) => None,
             }),
     );
-    let changes_home = |one: &&Difference| one.keys.iter().any(|key| key == CHANGED_HOME);
-    let with_new_home = Vec::from_iter(differences.iter().filter(changes_home).map(|one| &one.path));
-    if with_new_home.is_empty() && children.iter().all(|(_, spec)| spec.confine == Confine::Never) {
+    let changes_home = differences.iter().any(|one| has_key(one, CHANGED_HOME));
+    if !changes_home && children.iter().all(|(_, spec)| spec.confine == Confine::Never) {
         return;
     }
     // This is only advice, so the command goes on without an answer.
@@ -37,7 +36,7 @@ pub async fn warn(connection: &Connection, spec: &TreeSpec, differences: &[Diffe
     let nodes = nodes.map(|read| read.value).unwrap_or_default();
     let mut warnings = about_nodes(&children, &nodes);
     warnings.extend(about_placement(&children, &nodes));
-    warnings.extend(about_homes(&children, &with_new_home, &nodes));
+    warnings.extend(about_homes(&children, differences, &nodes));
     for warning in warnings {
         stderr::eprint_message(format_args!("pando: warning: {}", one_line(&warning)));
     }
@@ -123,8 +122,8 @@ fn about_placement(children: &[Child<'_>], nodes: &[NodeRow]) -> Option<String> 
     })
 }
 
-/// `changed` are the processes that gain or lose their own home, if their node acts on the key `confine`.
-fn about_homes(children: &[Child<'_>], changed: &[&Path], nodes: &[NodeRow]) -> Vec<String> {
+/// Names the processes that gain or lose their own home. On `pando dev`, only those with `confine = true` have one.
+fn about_homes(children: &[Child<'_>], differences: &[Difference], nodes: &[NodeRow]) -> Vec<String> {
     let is_dev = |node: &NodeRow| {
         let confinement = node
             .enforces
@@ -135,23 +134,36 @@ fn about_homes(children: &[Child<'_>], changed: &[&Path], nodes: &[NodeRow]) -> 
     let is_dev = !nodes.is_empty() && nodes.iter().all(is_dev);
     let specs = BTreeMap::from_iter(children.iter().map(|(path, spec)| (path, *spec)));
     let (mut gaining, mut losing) = (Vec::new(), Vec::new());
-    for path in changed {
-        let declared = specs.get_key_value(path);
-        match declared.or_else(|| specs.get_key_value(&path.parent()?)) {
-            Some((_, spec)) if is_dev && spec.confine != Confine::Always => {}
-            Some((path, spec)) if spec.has_own_home() => gaining.push(path.as_str()),
-            Some((path, _)) => losing.push(path.as_str()),
-            None => {}
+    for difference in differences {
+        let declared = specs.get_key_value(&difference.path);
+        let Some((path, spec)) = declared.or_else(|| specs.get_key_value(&difference.path.parent()?)) else {
+            continue;
+        };
+        let is_ignored = is_dev && spec.confine != Confine::Always;
+        let changes = if has_key(difference, CHANGED_HOME) {
+            !is_ignored
+        } else {
+            // The key has then changed between `true` and `"if_possible"`.
+            is_dev && has_key(difference, "confine") && spec.has_own_home()
+        };
+        if changes && spec.has_own_home() && !is_ignored {
+            gaining.push(path.as_str());
+        } else if changes {
+            losing.push(path.as_str());
         }
     }
     let gains = "becomes .home in the child's folder, which lacks the files of the old home: if the child needs them, \
-                 copy them, set env.HOME, or set confine = false";
+                 copy them, or set confine = false";
     let loses =
         "is no longer .home in the child's folder: if the child needs the files there, copy them to its new home";
     let both = [(gaining, gains), (losing, loses)].into_iter();
     both.filter(|(paths, _)| !paths.is_empty())
         .map(|(paths, what)| format!("the HOME of {} {what}", listed(paths)))
         .collect()
+}
+
+fn has_key(difference: &Difference, key: &str) -> bool {
+    difference.keys.iter().any(|changed| changed == key)
 }
 
 fn may_run_on(spec: &ProcessSpec, node: &NodeRow) -> bool {

@@ -249,6 +249,10 @@ async fn a_denied_permission_names_the_key_and_a_changed_home_gets_a_warning() {
     assert!(failed.stderr.contains("set confine = false"), "{failed:#?}");
     shows(&cluster, "explain t/a", "set confine = false").await;
 
+    let hidden = format!("id = 'b'\ncommand = ['{}']", key_of(&cluster, "n1"));
+    let failed = apply(&cluster, &tree(&[&hidden]).replace("'t'", "'u'"), "--wait").with_code(1);
+    assert!(failed.stderr.contains("set confine = false"), "{failed:#?}");
+
     let unconfined = tree(&["id = 'a'\njob = true\nconfine = false\ncommand = ['/etc/passwd']"]);
     let failed = apply(&cluster, &unconfined, "--wait").with_code(1);
     assert!(
@@ -436,6 +440,15 @@ fn pando_dev_confines_only_children_that_require_it_unless_it_has_the_flag() {
             let temporary = run(folder, &format!("exec t/{child} -- printenv TMPDIR")).stdout;
             assert_eq!((2..66).contains(&temporary.len()), is_confined, "{temporary}");
             assert!(works("mktemp --dry-run") && (!is_confined || works("mktemp")));
+        }
+        let swapped = [
+            children[1].replace("'strict'", "'a'"),
+            children[0].replace("'a'", "'strict'"),
+        ];
+        fs::write(folder.join("swapped.toml"), tree(&[&swapped[0], &swapped[1]])).unwrap();
+        let warnings = run(folder, "diff swapped.toml").stderr;
+        for warning in ["the HOME of /t/a becomes", "the HOME of /t/strict is no longer"] {
+            assert_eq!(warnings.contains(warning), flag.is_empty(), "{warnings}");
         }
         dev.interrupt(folder);
     }

@@ -171,8 +171,12 @@ async fn denial(connection: &Connection, suspect: &Suspect, lines: &[String]) ->
     let advice = texts.find_map(|text| advice_on_denial(text))?;
     let process = process_at(connection, &suspect.path).await?;
     let nodes = look_briefly(connection.nodes(Freshness::Stale)).await?.value;
-    let node = nodes.iter().find(|node| Some(&node.name) == suspect.node.as_ref())?;
-    node.enforces.as_ref()?.confines(&process).then_some(advice)
+    // A child that could not be started has no node.
+    let mut candidates = nodes
+        .iter()
+        .filter(|node| suspect.node.as_ref().is_none_or(|name| *name == node.name));
+    let is_confined = candidates.any(|node| node.enforces.as_ref().is_some_and(|one| one.confines(&process)));
+    is_confined.then_some(advice)
 }
 
 /// The cure for an error of a program that runs on its author's machine, but not on a node.
