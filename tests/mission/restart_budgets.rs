@@ -9,14 +9,19 @@ use pando_protocol::view::{State, TreeRow, Verdict};
 use pando_tests::cluster::{Cluster, Options, SOON, said, sleeper};
 use pando_tests::wait::wait_until;
 
-/// A child that writes a line with the time for each start, in milliseconds, then does `then`.
+/// A child that records the time of each start, then does `then`.
 fn stamping(starts: &Path, then: &str) -> String {
-    format!(r#"["sh", "-c", "date +%s%3N >> {}; {then}"]"#, starts.display())
+    let stamp = env!("CARGO_BIN_EXE_stamp");
+    format!(r#"["sh", "-c", "'{stamp}' '{}' 0; {then}"]"#, starts.display())
 }
 
+/// The times of the starts, in milliseconds.
 fn starts(file: &Path) -> Vec<u64> {
     let text = fs::read_to_string(file).unwrap_or_default();
-    text.lines().filter_map(|line| line.parse().ok()).collect()
+    let nanoseconds = text.lines().filter_map(|line| line.strip_prefix("start "));
+    nanoseconds
+        .map(|time| time.parse::<u64>().unwrap() / 1_000_000)
+        .collect()
 }
 
 fn file(cluster: &Cluster) -> PathBuf {
