@@ -50,7 +50,7 @@ async fn a_pool_sleeps_grows_with_its_backlog_and_shrinks_beside_a_long_message(
         until_said(&cluster, command, "asleep");
         let said = pando(&cluster, command).with_code(0).stdout;
         assert!(
-            !said.contains("stopped") && !said.contains("not ready"),
+            !said.contains(" stopped") && !said.contains("not ready"),
             "{command}: {said}"
         );
     }
@@ -76,11 +76,11 @@ async fn a_pool_sleeps_grows_with_its_backlog_and_shrinks_beside_a_long_message(
 async fn explain_names_the_rate_and_a_new_rate_applies_without_a_restart() {
     let cluster = one_node().await;
     start(&cluster, "mailbox.rate = '1/h'").await;
-    let before = cluster.row("/t/w").await.pid;
     for _ in 0..3 {
         pando(&cluster, "send t/w short").with_code(0);
     }
     until_count(&cluster, "done", 1);
+    let before = cluster.row("/t/w").await.pid;
     until_said(&cluster, "explain t/w", "mailbox.rate = \"1/h\" holds back 2 messages");
     start(&cluster, "mailbox.rate = '20/s'").await;
     until_count(&cluster, "done", 3);

@@ -10,7 +10,7 @@ use pando_rules_harness::rules::generator;
 use pando_rules_harness::rules::on_demand;
 use pando_rules_harness::rules::recovery;
 use pando_rules_harness::rules::sim::Sim;
-use pando_rules_harness::rules::{jobs, outages, planned, policies, ports, returns};
+use pando_rules_harness::rules::{jobs, outages, planned, policies, ports, returns, sleep};
 use pando_supervision::EventKind;
 
 use super::sequence_count::Amount;
@@ -158,6 +158,17 @@ fn seeds_that_once_found_a_bug_in_updates_dependencies_or_planned_work_still_pas
             "the checks missed a process that passed its probation and moved in one step",
         ),
         (
+            sleep::run,
+            1644,
+            "the checks missed a dependency that woke at the end of a step",
+        ),
+        (sleep::run, 1731, "a sleeping pool had a second trial in one update"),
+        (
+            sleep::run,
+            1836,
+            "a child that waited for a sleeper did not notice the end of the trial",
+        ),
+        (
             on_demand::run,
             202_612_250_895,
             "a repeated version of a node changed the state",
@@ -293,69 +304,58 @@ fn seeds_that_once_found_a_bug_in_updates_dependencies_or_planned_work_still_pas
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_updates_dependencies_and_holds_break_no_rule_and_heal() {
     sequences_reach(OF_POLICIES, policies::run);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_children_on_demand_break_no_rule_and_heal() {
     sequences_reach([EventKind::ChildSpawned, EventKind::ChildGone], on_demand::run);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_planned_work_break_no_rule_and_heal() {
     sequences_reach([EventKind::ChildSpawned, EventKind::RemovalRequested], planned::run);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_children_that_stay_break_no_rule_and_heal() {
     sequences_reach([EventKind::ChildRehomed], planned::run_with_homes);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_children_that_return_break_no_rule_and_heal() {
     sequences_reach([EventKind::ChildStartedAfresh], returns::run);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_outages_break_no_rule_and_heal() {
     sequences_reach([EventKind::ChildUnreachable, EventKind::ChildReachable], outages::run);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_jobs_break_no_rule_and_heal() {
     sequences_reach(OF_JOBS, jobs::run);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_recovery_break_no_rule_and_heal() {
     sequences_reach(OF_RECOVERY, recovery::run);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_fixed_ports_break_no_rule_and_heal() {
     sequences_reach([EventKind::NodeDrained], ports::run);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_finishing_workers_break_no_rule_and_heal() {
     sequences_reach([EventKind::NodeDrained], pando_rules_harness::rules::finishing::run);
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_with_sleeping_workers_break_no_rule_and_heal() {
-    sequences_reach([EventKind::UpdateFinished], pando_rules_harness::rules::sleep::run);
+    sequences_reach([EventKind::UpdateFinished], sleep::run);
 }
 
 fn sequences_reach<const N: usize>(kinds: [EventKind; N], run: fn(u64, usize) -> Result<Sim, String>) {

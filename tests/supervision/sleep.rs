@@ -265,7 +265,8 @@ fn only_a_message_that_could_be_delivered_now_wakes_a_worker() {
     send(&mut delayed, 1);
     fail(&mut delayed, 0);
     delayed.advance(9 * MINUTE);
-    assert_eq!((awake(&delayed), blocked(&delayed)), (vec![], None));
+    assert_eq!(awake(&delayed), [0; 0]);
+    assert!(blocked(&delayed).unwrap().starts_with("all that wait are in a delay"));
     delayed.advance(4 * MINUTE);
     assert_eq!(holds(&delayed, 0).len(), 1);
 
@@ -400,6 +401,64 @@ fn a_first_version_that_never_gets_ready_never_becomes_good() {
     world.change(Change::Apply(pool(SLEEP))).unwrap();
     assert_eq!(crash_for(&mut world, 3 * MINUTE, |_, _| true), 1);
     assert!(!is_good(&world) && !is_whole(&world));
+}
+
+#[test]
+fn another_sleeper_takes_over_a_trial_that_is_stopped_or_removed() {
+    let keys = format!("count = 8\n{SLEEP}");
+    let spec = written("edition = 4\nname = 't'", &[("w", &keys), ("web", "after = 'w'")]);
+    let mut world = World::under(RULES, &["n1"]);
+    world.change(Change::Apply(spec)).unwrap();
+    crash_for(&mut world, MINUTE, |_, _| true);
+    world.change(Change::Stop(path("/t/w/0"))).unwrap();
+    crash_for(&mut world, MINUTE, |_, _| true);
+    assert_eq!(awake(&world), [0, 1]);
+    assert!(!is_good(&world) && world.run("/t/web").unwrap().awaits_dependency());
+
+    let keys = format!("{SLEEP}\nupdate = false");
+    let mut world = rested(&keys);
+    world.start("/t/w/5");
+    let broken = pool(&format!("{keys}\nenv.VERSION = 'broken'"));
+    world.change(Change::Apply(broken)).unwrap();
+    let (pool, count) = (path(POOL), 2);
+    world.change(Change::Scale { pool, count }).unwrap();
+    crash_for(&mut world, MINUTE, |_, _| true);
+    assert!(awake(&world).contains(&0) && !is_good(&world) && !is_whole(&world));
+}
+
+#[test]
+fn a_new_version_ends_the_retry_delays_of_a_sleeping_pool() {
+    for update in ["", "update = false"] {
+        let keys = format!("mailbox.retry_delay = '1h'\nsleep = {{}}\n{update}");
+        let mut world = rested(&keys);
+        send(&mut world, 1);
+        fail(&mut world, 0);
+        world.advance(2 * MINUTE);
+        world.apply(&pool(&format!("{keys}\nenv.VERSION = 'fixed'")));
+        world.advance(MINUTE / 2);
+        assert_eq!(mailbox(&world).in_flight(), 1, "{update}");
+    }
+}
+
+#[test]
+fn a_woken_worker_that_is_not_ready_after_30_seconds_is_not_counted_on() {
+    let mut world = rested(SLEEP);
+    world.change(sending(vec![NewMessage::of("work")])).unwrap();
+    crash_for(&mut world, ms(29_900), |_, _| false);
+    assert_eq!((awake(&world), blocked(&world)), (vec![0], None));
+    crash_for(&mut world, ms(100), |_, _| false);
+    assert_eq!(awake(&world), [0, 1]);
+    assert!(blocked(&world).is_some());
+}
+
+#[test]
+fn a_woken_worker_without_room_sleeps_again_once_no_message_waits() {
+    let mut world = rested("mailbox.prefetch = 1\nsleep = {}\nslots = 100");
+    send(&mut world, 6);
+    world.advance(ms(500));
+    assert_eq!(awake(&world).len(), 6);
+    (0..3).for_each(|index| finish(&mut world, index));
+    assert!(awake(&world) == [0, 1, 2] && is_whole(&world));
 }
 
 #[test]

@@ -1,8 +1,11 @@
 //! `pando where`: shows where children run and listen.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::service::InstanceRow;
+use pando_protocol::view::TreeRow;
 
 use crate::connection::{Reading, with};
 use crate::context::Target;
@@ -24,12 +27,18 @@ impl WhereCommand {
     /// Shows them.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self { path, reading } = self;
-        let read = with(target, async |connection| {
-            connection.instances(path.clone(), reading.freshness()).await
+        let (read, sleepers) = with(target, async |connection| {
+            let read = connection.instances(path.clone(), reading.freshness()).await?;
+            let mut sleepers = BTreeSet::new();
+            if reading.output == OutputFormat::Table && read.value.iter().any(|row| row.node.is_none()) {
+                let tree = connection.tree(path.clone(), reading.freshness()).await?.value;
+                sleepers.extend(tree.into_iter().filter(TreeRow::is_asleep).map(|row| row.path));
+            }
+            Ok((read, sleepers))
         })
         .await?;
         match reading.output {
-            OutputFormat::Table => output::emit(&render(&read.value, output::wants_colour()))?,
+            OutputFormat::Table => output::emit(&render(&read.value, &sleepers, output::wants_colour()))?,
             OutputFormat::Json => output::emit_json(&read.value)?,
         }
         reading.judge(&read.view)
@@ -37,7 +46,7 @@ impl WhereCommand {
 }
 
 /// One line for each port.
-fn render(rows: &[InstanceRow], colour: bool) -> String {
+fn render(rows: &[InstanceRow], sleepers: &BTreeSet<Path>, colour: bool) -> String {
     if rows.is_empty() {
         return "no child has a port: declare one with ports = { http = \"auto\" }\n".into();
     }
@@ -61,6 +70,8 @@ fn render(rows: &[InstanceRow], colour: bool) -> String {
                 row.node.as_ref().map(ToString::to_string).unwrap_or_default().into(),
                 if row.ready {
                     Cell::styled("yes", Style::Green)
+                } else if sleepers.contains(&row.path) {
+                    Cell::styled("asleep", Style::Dim)
                 } else {
                     Cell::styled("no", Style::Yellow)
                 },

@@ -79,6 +79,11 @@ impl ReloadCommand {
     fn running<'r>(&self, rows: &'r [TreeRow]) -> Result<Vec<&'r TreeRow>, Failure> {
         let path = &self.path;
         let running: Vec<_> = rows.iter().filter(|row| row.pid.is_some()).collect();
+        if rows.first().is_some_and(TreeRow::is_asleep) && running.is_empty() {
+            return Err(Failure::refused(anyhow!(
+                "{path} has no process, because it is asleep: it needs no reload, and starts afresh when it wakes"
+            )));
+        }
         if running.is_empty() {
             return Err(Failure::refused(anyhow!(
                 "{path} has no process that runs now: `pando explain {path}` says why"

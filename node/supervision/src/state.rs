@@ -31,7 +31,7 @@ pub mod rollouts;
 pub mod run_end;
 pub mod schedules;
 pub(crate) mod sharing;
-mod sleep;
+pub(crate) mod sleep;
 pub(crate) mod spec_change;
 pub mod spec_history;
 pub mod spec_watch;

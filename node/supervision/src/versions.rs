@@ -561,6 +561,8 @@ pub const APPLY_RUNS_FAILED_JOBS: RuleChange = RuleChange(RULES_10);
 /// Before a planned stop, a worker finishes its messages within `mailbox.finish_within`.
 /// Before, it got the stop signal at once.
 pub const FINISH_BEFORE_STOP: RuleChange = RuleChange(RULES_10);
+/// A mailbox no longer empties a node for a trial once the trial of another mailbox has taken that node.
+pub(crate) const TRIAL_FREES_OTHER_MAILBOXES: RuleChange = RuleChange(RULES_10);
 
 impl RuleChange {
     /// The first version of the rules that has this change.

@@ -55,6 +55,8 @@ impl Api {
                 )
             } else if control.cluster().retry_pause(&path).is_some() {
                 format!("has no process, because it waits for a retry: `pando stop {path}` ends the retries")
+            } else if control.cluster().is_asleep(&path) {
+                format!("has no process, because it is asleep: `pando start {path}` wakes it")
             } else {
                 format!("has no process that runs now: `pando explain {path}` says why")
             };

@@ -2,7 +2,7 @@
 
 use pando_protocol::human::{self, count};
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{AttemptEnd, MailboxRow};
+use pando_protocol::mail::{AttemptEnd, MailboxRow, WorkerRow};
 use pando_protocol::problem::Severity::{Critical, Warning};
 use pando_protocol::problem::{Problem, Severity};
 use pando_supervision::EventKind;
@@ -258,7 +258,8 @@ fn dead_letters(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
 
 /// Why a mailbox delivers nothing. A retry delay alone is no problem.
 pub fn blockage(row: &MailboxRow) -> Option<&String> {
-    if row.delayed < row.waiting || row.workers.iter().all(|worker| worker.sick || worker.node.is_none()) {
+    let cannot_work = |worker: &WorkerRow| worker.sick || (worker.node.is_none() && !worker.is_asleep());
+    if row.delayed < row.waiting || row.workers.iter().all(cannot_work) {
         row.blocked.as_ref()
     } else {
         None

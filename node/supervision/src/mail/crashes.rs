@@ -362,7 +362,7 @@ impl Mail<'_> {
 }
 
 impl Mailbox {
-    fn has_ready_worker(&self) -> bool {
+    pub(super) fn has_ready_worker(&self) -> bool {
         self.well > 0 || self.workers.values().any(|worker| worker.is_ready())
     }
 }

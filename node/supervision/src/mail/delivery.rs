@@ -9,7 +9,7 @@ use super::context::Mail;
 use super::rate::has_turn;
 use super::{Delivery, Mailbox, State, Worker, WorkerRun};
 use crate::state::cluster::Cluster;
-use crate::versions::{CHECK_NODE_BEFORE_TRIAL, MARK_REDELIVERIES, MESSAGE_KEYS};
+use crate::versions::{CHECK_NODE_BEFORE_TRIAL, MARK_REDELIVERIES, MESSAGE_KEYS, TRIAL_FREES_OTHER_MAILBOXES};
 
 impl Mail<'_> {
     /// Delivers as many messages of a mailbox as possible. Returns `true` if it stopped early because one command may
@@ -36,6 +36,9 @@ impl Mail<'_> {
                     // The worker has no session, which only a bug can cause. Stop here instead of looping forever.
                     return false;
                 }
+            }
+            if choice.company == Company::NoneOnNode && self.cluster.follows(TRIAL_FREES_OTHER_MAILBOXES) {
+                self.resume_trials();
             }
         }
         false

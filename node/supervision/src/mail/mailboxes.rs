@@ -110,6 +110,9 @@ impl Mail<'_> {
         if could_sleep != spec.sleep.is_some() {
             mailbox.reset_idle_times(now);
         }
+        if spec.sleep.is_some() && (was_closed || !could_sleep) && !mailbox.has_ready_worker() {
+            mailbox.awaits_new_version = true;
+        }
         mailbox.closed = None;
         mailbox.recount_free();
         self.advance_chores(path);

@@ -18,6 +18,24 @@ impl Mail<'_> {
         {
             self.mailbox(&at).awaits_new_version = true;
         }
+        // The mailbox does not list a sleeper that has never run.
+        let sleeping = self.cluster.sleeping_mailbox_of(worker);
+        if let Some(at) = sleeping.filter(|at| self.cluster.mail.contains_key(at)) {
+            self.mailbox(&at).awaits_new_version = true;
+            self.mail_changed(&at);
+        }
+    }
+
+    /// Call this when a sleeper has got a version with which another worker has passed. That counts as getting ready.
+    pub fn sleeper_switched(&mut self, worker: &Path) {
+        if let Some(at) = self
+            .cluster
+            .mailbox_of(worker)
+            .filter(|at| self.cluster.mail.contains_key(at))
+        {
+            self.end_delays_if_updated(&at);
+            self.mail_changed(&at);
+        }
     }
 
     /// Call this when a worker is ready. The delays end only if no worker of the old version is left, so a rolling

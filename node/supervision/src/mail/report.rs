@@ -190,7 +190,7 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
         return None;
     }
     if ready == 0 && mailbox.spec.sleep.is_some() && cluster.rests_in_sleep(path) {
-        return None;
+        return only_delays(cluster, path, mailbox);
     }
     if ready == 0 {
         let why = cluster
@@ -229,11 +229,16 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
             "{who} failed or crashed on one message after the other: {what} slowly until one succeeds{next}"
         ));
     }
+    only_delays(cluster, path, mailbox)
+}
+
+/// Says so if the delays of its messages are all that keeps a mailbox from delivering.
+fn only_delays(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> {
     if mailbox.in_flight() > 0 {
         return None;
     }
     let (until, _) = mailbox.queues.delayed.get_min()?;
-    if mailbox.waiting() != not_due {
+    if mailbox.waiting() != mailbox.queues.delayed.len() as u64 + mailbox.keys.behind {
         return None;
     }
     let next = human(until.saturating_sub(cluster.head.now));

@@ -16,6 +16,7 @@ use crate::state::cluster::{Cluster, DownReason, Stage};
 use crate::state::index::SleepingPool;
 use crate::state::queries::goes_on;
 use crate::state::rollouts::ReplacementStage;
+use crate::state::sleep::LONGEST_WAKING;
 use crate::state::subtree::within;
 
 /// Messages wake further workers once they have waited this long.
@@ -27,6 +28,8 @@ pub(super) const AWAKE_DESPITE_FAILURES: usize = 2;
 #[derive(Default)]
 pub(crate) struct SleepPlan {
     pub to_wake: Vec<Path>,
+    /// The worker that wakes only to show that its version works.
+    pub trial: Option<Path>,
     pub to_sleep: Vec<Path>,
     /// When the mere passing of time may change this plan.
     review_at: Option<Duration>,
@@ -39,7 +42,12 @@ impl Mail<'_> {
         if let Some(time) = plan.review_at {
             self.advance_timer(at, time);
         }
-        plan
+        // A supervisor that stops does not touch the mailbox, so the timer must not depend on it.
+        if goes_on(self.cluster, at) {
+            plan
+        } else {
+            SleepPlan::default()
+        }
     }
 }
 
@@ -60,7 +68,7 @@ impl<'c> Planner<'c> {
             at,
             mailbox,
             sleep: mailbox.spec.sleep?,
-            pool: cluster.index.sleep.of(at).filter(|_| goes_on(cluster, at))?,
+            pool: cluster.index.sleep.of(at)?,
             plan: SleepPlan::default(),
         })
     }
@@ -87,7 +95,13 @@ impl<'c> Planner<'c> {
             wanted = wanted.max(self.wanted_for(due));
         }
         self.plan.to_wake = self.pool.asleep.iter().take(wanted).cloned().collect();
+        if wanted == 0 && self.pool.awake.is_empty() && self.cluster.awaits_trial(self.at) {
+            self.plan.trial = self.pool.asleep.get_min().cloned();
+        }
         if due == 0 && wanted == 0 {
+            if !needs_new_run {
+                self.call_off_wakings(regular - keep);
+            }
             self.choose_sleepers(regular - keep);
         }
         self.plan
@@ -107,7 +121,8 @@ impl<'c> Planner<'c> {
 impl Planner<'_> {
     /// How many workers must wake for this many messages that no worker could take.
     fn wanted_for(&mut self, due: usize) -> usize {
-        let awake = &self.pool.awake;
+        let pool = self.pool;
+        let awake = &pool.awake;
         if awake.is_empty() {
             return 1;
         }
@@ -146,15 +161,17 @@ impl Planner<'_> {
     }
 
     /// Whether an awake worker holds no message, and can be expected to take one soon.
-    fn will_take_messages(&self, path: &Path) -> bool {
+    fn will_take_messages(&mut self, path: &Path) -> bool {
         let cluster = self.cluster;
         if cluster.run(path).is_some_and(|run| cluster.is_unreachable(run)) {
             return false;
         }
-        match cluster.ready_worker(path) {
-            Some((_, run)) => run.held.is_empty() && !self.is_failing(path),
-            None => cluster.members[path].was_woken() || !self.is_failing(path),
+        if let Some((_, run)) = cluster.ready_worker(path) {
+            return run.held.is_empty() && !self.is_failing(path);
         }
+        let starting = cluster.run(path).filter(|run| !run.awaits_dependency());
+        (cluster.members[path].was_woken() || !self.is_failing(path))
+            && !starting.is_some_and(|run| self.has_come(run.since + LONGEST_WAKING))
     }
 
     /// Whether a worker has failed or crashed since its last success.
@@ -190,7 +207,17 @@ impl Planner<'_> {
 
 /// Going to sleep.
 impl Planner<'_> {
-    /// Chooses at most `most` of the workers that have been idle for long enough.
+    /// Chooses at most `most` of the woken workers that still wait for a node.
+    fn call_off_wakings(&mut self, most: usize) {
+        let cluster = self.cluster;
+        let is_needless = |path: &&Path| {
+            self.pool.awake.contains(*path) && cluster.members[*path].was_woken() && cluster.pending_at(path).is_some()
+        };
+        let needless = within(cluster.index.unsettled.all(), self.at).filter(is_needless);
+        self.plan.to_sleep = needless.take(most).cloned().collect();
+    }
+
+    /// Chooses workers that have been idle for long enough, until the plan has `most` sleepers.
     fn choose_sleepers(&mut self, most: usize) {
         let mailbox = self.mailbox;
         for (since, path) in &mailbox.worker_index.idle {

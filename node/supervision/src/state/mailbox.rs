@@ -148,7 +148,8 @@ pub struct Mailbox {
     /// shows an outage.
     #[serde(default, with = "added::FailedInARow")]
     pub failed_in_a_row: OrdSet<u64>,
-    /// Whether the workers are getting a new version, which will end the retry delays.
+    /// Whether the workers are getting a new version, which will end the retry delays. With the key `sleep`, that
+    /// includes their first version, and one worker stays awake for it.
     #[serde(default, with = "added::AwaitsNewVersion")]
     pub awaits_new_version: bool,
     /// A further limit beside `next_last_attempt`, for messages that have crashed or hung.

@@ -1,10 +1,17 @@
 //! Answers questions about the workers with the key `sleep`.
 //! `mail/sleep.rs` decides who sleeps and wakes, and `tree/sleep.rs` carries that out.
 
+use std::time::Duration;
+
 use pando_protocol::ids::Path;
 
 use crate::state::cluster::{Cluster, DownReason, Member, Run, StopReason};
 use crate::state::queries::goes_on;
+use crate::state::rollouts::{Replacement, ReplacementStage};
+use crate::state::subtree::entries_within;
+
+/// Pando no longer counts on a worker that is not ready for messages after this time.
+pub(crate) const LONGEST_WAKING: Duration = Duration::from_secs(30);
 
 impl Member {
     /// Whether the member is a worker that sleeps, or whose run is stopping for that.
@@ -37,12 +44,19 @@ impl Cluster {
         self.member(worker).is_some_and(Member::is_asleep) && goes_on(self, worker)
     }
 
-    /// Whether a worker was woken, has a node, and is not ready for messages yet.
+    /// Whether all workers of a mailbox have a version that none of them has been ready with.
+    pub(crate) fn awaits_trial(&self, mailbox: &Path) -> bool {
+        let is_outdated = |(_, one): (&Path, &Replacement)| matches!(one.stage, ReplacementStage::Outdated { .. });
+        self.mailbox(mailbox).is_some_and(|known| known.awaits_new_version)
+            && !entries_within(self.rollouts.processes(), mailbox).any(is_outdated)
+    }
+
+    /// Whether a worker was woken a short while ago, has a node, and is not ready for messages yet.
     pub(crate) fn is_waking(&self, worker: &Path) -> bool {
         self.member(worker).is_some_and(Member::was_woken)
-            && self
-                .run(worker)
-                .is_some_and(|run| !run.awaits_dependency() && !self.is_unreachable(run))
+            && self.run(worker).is_some_and(|run| {
+                !run.awaits_dependency() && !self.is_unreachable(run) && self.head.now < run.since + LONGEST_WAKING
+            })
             && self.ready_worker(worker).is_none()
     }
 

@@ -216,6 +216,9 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
                     change.end_sleep(&next);
                 }
                 replace(change, &next, policy);
+                if matches!(sleeper_turn, Some(SleeperTurn::Switch)) {
+                    change.mail().sleeper_switched(&next);
+                }
             }
             (Some((due, _)), None) => return Some(due),
             (None, None) => {

@@ -34,10 +34,12 @@ impl Transition<'_> {
         let mut has_changed = false;
         while let Some(at) = self.agenda.next_sleep_review() {
             let plan = self.mail().plan_sleep(&at);
-            has_changed |= !plan.to_wake.is_empty() || !plan.to_sleep.is_empty();
+            has_changed |= !plan.to_wake.is_empty() || !plan.to_sleep.is_empty() || plan.trial.is_some();
             for worker in &plan.to_sleep {
-                self.stop_run(worker, StopReason::Sleep);
-                self.agenda.add(FollowUp::ReviewMember(worker.clone()));
+                self.put_to_sleep(worker);
+            }
+            if let Some(worker) = &plan.trial {
+                self.wake(worker);
             }
             for worker in &plan.to_wake {
                 self.join_update(&at, worker);
@@ -46,6 +48,19 @@ impl Transition<'_> {
             }
         }
         has_changed
+    }
+
+    /// Stops the run of a worker, or ends its wait for a node.
+    fn put_to_sleep(&mut self, worker: &Path) {
+        if self.cluster.pending_at(worker).is_some() {
+            self.stop_waiting(worker);
+            self.release_reservation(worker);
+            self.process(worker).was_woken = false;
+            self.set_down(worker, DownReason::Asleep);
+        } else {
+            self.stop_run(worker, StopReason::Sleep);
+        }
+        self.agenda.add(FollowUp::ReviewMember(worker.clone()));
     }
 
     /// Call this when a worker may have passed its update, because it may then go to sleep.

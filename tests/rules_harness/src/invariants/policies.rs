@@ -1,7 +1,7 @@
 //! Checks the invariants of rolling updates, dependencies and isolated children.
 
 use pando_protocol::ids::Path;
-use pando_supervision::cluster::{Cluster, Process, Run, Stage, StopReason};
+use pando_supervision::cluster::{Cluster, Member, Process, Run, Stage, StopReason};
 use pando_supervision::state::dependency_waits::DependencyStage;
 use pando_supervision::state::rollouts::ReplacementStage;
 use pando_supervision::state::spec_history::SPECS_KEPT;
@@ -71,6 +71,11 @@ pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Res
             .process(path)
             .is_some_and(|process| process.is_spare || has_new_node(process))
         {
+            continue;
+        }
+        // A worker that wakes with the version on probation is on probation too.
+        let sleeps = |cluster: &Cluster| cluster.member(path).is_some_and(Member::is_asleep);
+        if sleeps(before) && !sleeps(after) && before.rollouts.stage(path).is_none() {
             continue;
         }
         let (Some(old), Some(rollout)) = (before.rollouts.stage(path), before.rollouts.scopes().get(&new.scope)) else {
@@ -167,6 +172,7 @@ pub(super) fn a_run_starts_only_while_its_dependencies_are_ready(
             && free(after) != free(before)
             && !crate::rules::unreachable::is_taken_back(before, after, path)
             && let Some(missing) = after.missing_dependency(path)
+            && !super::sleep::has_woken_below(before, after, &missing)
         {
             return Err(format!("{path} may start while {missing} is not ready"));
         }

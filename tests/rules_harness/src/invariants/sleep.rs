@@ -132,6 +132,12 @@ pub(super) fn each_delivery_takes_a_turn_of_the_rate(before: &Cluster, after: &C
     Ok(())
 }
 
+/// Waking is the last thing that a step does, so all else has seen the worker asleep.
+pub(super) fn has_woken_below(before: &Cluster, after: &Cluster, at: &Path) -> bool {
+    let mut paths = after.walk(at).into_iter();
+    paths.any(|path| before.is_asleep(&path) && !after.is_asleep(&path))
+}
+
 fn workers_of<'c>(cluster: &'c Cluster, at: &Path) -> impl Iterator<Item = (Path, &'c Member)> {
     let paths = cluster.walk(at).into_iter();
     paths

@@ -266,7 +266,9 @@ fn a_run_keeps_its_place(before: &Cluster, after: &Cluster) -> Result<(), Broken
                 run.incarnation
             ));
         }
-        if old.stopping.is_some() && run.stopping != old.stopping {
+        // A worker that is woken while it stops for a sleep goes on stopping, and then starts again.
+        let is_woken = old.stops_for_sleep() && run.stopping == Some(StopReason::Update);
+        if old.stopping.is_some() && run.stopping != old.stopping && !is_woken {
             return Err(format!(
                 "{path} incarnation {} was to stop and now is not",
                 run.incarnation
@@ -792,6 +794,7 @@ fn what_ends_on_a_drained_node_can_go_back(before: &Cluster, after: &Cluster) ->
             || (has_finished && was_reached_by_update(before, after, path))
             || is_new_spare(before, after, path)
             || is_added_again
+            || before.run(path).is_some_and(Run::stops_for_sleep)
             || member.restart == Restart::Temporary
             || !is_drained(after, node)
             || is_held_or_removed(after, path);

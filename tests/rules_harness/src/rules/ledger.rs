@@ -344,7 +344,15 @@ fn endings_are_recorded_once(step: Step<'_>, applied: &Applied) -> Result<(), St
         let is_exit = |event: &&pando_supervision::Event| {
             event.kind == EventKind::ChildExited && event.path.as_ref() == Some(path)
         };
-        let told = applied.events.iter().filter(is_exit).count() as u64;
+        let mut told = applied.events.iter().filter(is_exit).count() as u64;
+        // A sleep has a record, but no event.
+        let new_run = member.run().map(|run| run.incarnation);
+        if old
+            .run()
+            .is_some_and(|run| run.stops_for_sleep() && Some(run.incarnation) != new_run)
+        {
+            told = told.max(1);
+        }
         let recorded = endings(member) + forgotten(old, member) - endings(old);
         let late = recorded.saturating_sub(told);
         if matches!(member.body, Body::Process(_)) && (told > recorded || late > late_charges(step, path) as u64) {

@@ -249,6 +249,7 @@ impl Payers {
             ExitHow::Unready(_) | ExitHow::Hung(_) | ExitHow::Idle(_) | ExitHow::Misbehaved(_) => {
                 return member.restart != Restart::Temporary && self.paid(path);
             }
+            ExitHow::Code(code) if is_recycled(step.before, path, *code, exit) => return false,
             ExitHow::Code(_) | ExitHow::Signal(_) => {
                 return by_itself(exit, &process.spec, member.restart) && self.paid(path);
             }
@@ -427,6 +428,18 @@ fn goes_along(cluster: &Cluster, path: &Path) -> Option<Vec<Path>> {
         }
     }
     Some(along)
+}
+
+/// Whether a worker exits normally after it has handled messages, which costs nothing.
+fn is_recycled(cluster: &Cluster, path: &Path, code: u8, exit: &Exit) -> bool {
+    let mailbox = cluster.mailbox_of(path).and_then(|at| cluster.mailbox(&at));
+    let run = mailbox.and_then(|mailbox| mailbox.workers.get(path)?.run.as_ref());
+    let is_normal = |spec: &ProcessSpec| match rule(exit, spec) {
+        Some(ExitAction::Stop | ExitAction::Escalate) => false,
+        Some(ExitAction::Ignore) => true,
+        Some(ExitAction::Restart) | None => spec.normal_exit.contains(&code),
+    };
+    run.is_some_and(|run| run.has_handled) && cluster.process(path).is_some_and(|process| is_normal(&process.spec))
 }
 
 /// Whether an exit of its own making leads to a charge.

@@ -87,6 +87,9 @@ fn the_best_node_is_chosen(step: Step<'_>) -> Result<(), String> {
     if run.stopping == Some(StopReason::Update) {
         return Ok(()); // It was placed with the spec that it had before its turn in a rolling update.
     }
+    if has_sibling_that_goes_to_sleep(step, path) {
+        return Ok(()); // The choice came first, and saw that sibling as healthy.
+    }
     let fitting = step
         .after
         .nodes
@@ -101,6 +104,16 @@ fn the_best_node_is_chosen(step: Step<'_>) -> Result<(), String> {
             run.node
         )),
     }
+}
+
+fn has_sibling_that_goes_to_sleep(step: Step<'_>, path: &Path) -> bool {
+    let sleeps = |cluster: &Cluster, other: &Path| cluster.run(other).is_some_and(Run::stops_for_sleep);
+    let mut siblings = step
+        .after
+        .members
+        .keys()
+        .filter(|other| other.parent() == path.parent());
+    siblings.any(|other| sleeps(step.after, other) && !sleeps(step.before, other))
 }
 
 /// The wait for an upgraded node ends with the placement, so only the earlier state shows it.

@@ -54,6 +54,8 @@ pub struct Sim {
     pub announces_versions: bool,
     /// Whether the run of a job succeeds at once if its machine behaves.
     pub jobs_succeed: bool,
+    /// Whether the workers handle their messages once jobs succeed.
+    pub handles_mail: bool,
     /// Whether a worker that may finish its messages runs on until the test ends it.
     pub finishes_slowly: bool,
     /// Whether commands are only applied. A long story then fits into a debug build.
@@ -494,6 +496,9 @@ impl Sim {
                 self.act(node)?;
                 self.start_due(node)?;
                 self.finish_starts_and_stops(node);
+                if self.handles_mail && self.jobs_succeed {
+                    super::sleep::handle_all(self, node);
+                }
                 while self.deliver_one(node)? {
                     moved = true;
                 }

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pando_protocol::ids::NodeName;
 use pando_protocol::mail::{NewMessage, Settlement, Word};
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
-use pando_protocol::spec::{Pool, Restart, SleepSpec, SupervisorSpec, Work};
+use pando_protocol::spec::{Pool, Restart, SleepSpec, Strategy, SupervisorSpec, Work};
 use pando_supervision::Command;
 
 use super::finishing;
@@ -22,8 +23,21 @@ pub fn run(seed: u64, commands: usize) -> Result<Sim, String> {
     bases[seed as usize % bases.len()](seed | SEED_BIT | finishing::SEED_BIT, commands)
 }
 
+/// Few random workers could have the key `sleep`. So this first makes those directly below the root fit for it.
+pub(super) fn draw_keys(rng: &mut SeededRng, root: &mut SupervisorSpec) {
+    (root.strategy, root.colocate) = (Strategy::OneForOne, false);
+    for child in root.children.iter_mut().filter(|child| !child.significant) {
+        if let Work::Process(process) | Work::Pool(Pool { process, .. }) = &child.work
+            && process.mailbox.is_some()
+        {
+            child.restart = Restart::Permanent;
+        }
+    }
+    draw_keys_below(rng, root);
+}
+
 /// Adds the keys to most of the workers that may have them.
-pub(super) fn draw_keys(rng: &mut SeededRng, supervisor: &mut SupervisorSpec) {
+fn draw_keys_below(rng: &mut SeededRng, supervisor: &mut SupervisorSpec) {
     if supervisor.colocate || supervisor.strategy.is_group() {
         return;
     }
@@ -31,7 +45,7 @@ pub(super) fn draw_keys(rng: &mut SeededRng, supervisor: &mut SupervisorSpec) {
         let is_permanent = child.restart == Restart::Permanent;
         let process = match &mut child.work {
             Work::Supervisor(below) => {
-                draw_keys(rng, below);
+                draw_keys_below(rng, below);
                 continue;
             }
             Work::Process(process) | Work::Pool(Pool { process, .. }) => Arc::make_mut(process),
@@ -46,8 +60,29 @@ pub(super) fn draw_keys(rng: &mut SeededRng, supervisor: &mut SupervisorSpec) {
     }
 }
 
+/// Lets the workers of a node succeed with all messages that they hold.
+pub(super) fn handle_all(sim: &mut Sim, node: &NodeName) {
+    let Some(runner) = sim.runners.get_mut(node) else {
+        return;
+    };
+    let session = runner.session.and_then(|id| sim.cluster.session(node, id));
+    let held = session.into_iter().flat_map(|session| &session.deliveries);
+    let results = Vec::from_iter(held.map(|(hand, delivery)| Settlement {
+        hand: *hand,
+        word: if delivery.is_node_check {
+            Word::Untouched
+        } else {
+            Word::Done { reply: None }
+        },
+    }));
+    if !results.is_empty() {
+        runner.say(Observation::Settled(results));
+    }
+}
+
 /// Sends a few messages to a mailbox, or lets a worker report the result of one.
 pub(super) fn pass_mail(rng: &mut SeededRng, sim: &mut Sim) -> Result<(), String> {
+    sim.handles_mail = true;
     let mut held = Vec::new();
     for (node, runner) in &sim.runners {
         let session = runner.session.and_then(|id| sim.cluster.session(node, id));
