@@ -13,6 +13,8 @@ use pando_rules_harness::rules::specs::{path, written};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::{Command, RULES, Stamp, report};
 
+mod waits;
+
 const TEN_MINUTES: Duration = Duration::from_secs(600);
 const POOL: &str = "count = 2\nmailbox = {}";
 const WORKER: &str = "mailbox = {}";
@@ -84,7 +86,10 @@ fn edition_4_gives_a_worker_ten_minutes_or_its_longer_handling_timeout() {
     for (edition, keys, seconds) in [
         (3, "", 0),
         (3, "finish_within = '1m'", 60),
+        (3, "handling_timeout = '1h'", 0),
         (4, "", 600),
+        (4, "handling_timeout = '599s'", 600),
+        (4, "handling_timeout = '601s'", 601),
         (4, "handling_timeout = '1h'", 3_600),
         (4, "handling_timeout = '1h', finish_within = '0s'", 0),
     ] {

@@ -5,9 +5,10 @@ use std::time::Duration;
 use pando_protocol::mail::Word;
 use pando_protocol::message::DifferenceKind;
 use pando_protocol::spec::DeliveryRate;
+use pando_rules_harness::rules::replay::restore;
 use pando_rules_harness::rules::specs::{ms, path};
 use pando_rules_harness::rules::world::World;
-use pando_supervision::{Command, report};
+use pando_supervision::{Command, Stamp, apply, report};
 
 use super::backups::{restored, restored_tree};
 use super::sleep::{POOL, answer, awake, finish, holds, mailbox, pool, rested, send};
@@ -92,6 +93,48 @@ fn retries_count_towards_the_rate() {
     assert_eq!(delivered(&world), 1);
     world.advance(ms(1));
     assert_eq!(delivered(&world), 2);
+}
+
+#[test]
+fn a_message_counts_again_if_a_node_or_a_worker_returns_it() {
+    for word in [Word::Untouched, Word::Returned] {
+        let mut world = with_rate("1/m");
+        send(&mut world, 1);
+        let hands = holds(&world, 0);
+        answer(&mut world, 0, &hands, &word);
+        world.advance(MINUTE - ms(1));
+        assert_eq!(mailbox(&world).in_flight(), 0, "{word:?}");
+        world.advance(ms(1));
+        assert_eq!(mailbox(&world).in_flight(), 1, "{word:?}");
+    }
+}
+
+#[test]
+fn spare_workers_do_not_raise_the_rate() {
+    let keys = "mailbox.rate = '1/s'\nupdate = { extra = 2, at_once = 2 }";
+    let mut world = rested(keys);
+    world.apply(&pool(&format!("{keys}\nenv.VERSION = 'new'")));
+    send(&mut world, 20);
+    world.advance(ms(4_999));
+    assert!(world.is_ready("/t/w/8"));
+    assert_eq!(delivered(&world), 5);
+}
+
+#[test]
+fn no_burst_follows_an_election_or_a_time_in_which_the_cluster_was_down() {
+    let mut world = with_rate("1/m");
+    send(&mut world, 5);
+    // A new leader goes on from the stored cluster time, however far the wall clock has moved.
+    let mut cluster = restore(&world.sim.cluster).unwrap();
+    let wall = world.sim.wall() + 3_600_000;
+    for (after, count) in [(0, 1), (59_999, 1), (60_000, 2)] {
+        let stamp = Stamp {
+            at: world.sim.now + ms(after),
+            wall: wall + after,
+        };
+        apply(&mut cluster, stamp, Command::Tick).outcome.unwrap();
+        assert_eq!(cluster.mailbox(&path(POOL)).unwrap().counters.delivered, count);
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::cause::ExitHow;
+use pando_protocol::ids::Path;
 use pando_protocol::message::{Change, DifferenceKind};
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::view::{Explanation, State, Verdict};
@@ -11,6 +12,9 @@ use pando_rules_harness::rules::replay::restore;
 use pando_rules_harness::rules::specs::{ms, path, written};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::{Command, EventKind, RULES, Stamp, report};
+
+mod ended_children;
+mod tries;
 
 /// With these keys, the first crash fails the tree.
 const FRAGILE: &str = "when_spent = 'escalate'\nintensity.max_restarts = 0";
@@ -33,6 +37,25 @@ fn running(spec: &TreeSpec) -> World {
 fn fail(world: &mut World, child: &str, crashes: usize) {
     world.crash_times(child, crashes);
     world.settle();
+}
+
+fn of_edition(edition: u8, root: &str, children: &[(&str, &str)]) -> World {
+    running(&written(&format!("edition = {edition}\nname = 't'\n{root}"), children))
+}
+
+/// Whether the child or a supervisor above it has failed.
+fn has_failed(world: &World, child: &str) -> bool {
+    let mut upwards = std::iter::successors(Some(path(child)), Path::parent);
+    world.member("/t").failure().is_some() || upwards.any(|at| world.member(at.as_str()).has_failed_alone())
+}
+
+/// Returns the number of crashes that it takes.
+fn crash_until_failed(world: &mut World, child: &str) -> usize {
+    let is_enough = |_: &usize| {
+        fail(world, child, 1);
+        has_failed(world, child)
+    };
+    (1..100).find(is_enough).expect("a member fails")
 }
 
 fn time_to_run(world: &mut World, child: &str) -> Duration {

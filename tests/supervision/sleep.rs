@@ -5,6 +5,7 @@ use std::time::Duration;
 use pando_protocol::cause::ExitHow;
 use pando_protocol::mail::{Leftover, NewMessage, Readiness, Settlement, Word};
 use pando_protocol::message::{Change, DifferenceKind};
+use pando_protocol::schedule::SendTime;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::spec_file::{self, Format};
@@ -14,7 +15,8 @@ use pando_rules_harness::rules::world::World;
 use pando_supervision::mail::Mailbox;
 use pando_supervision::{Command, RULES, mail, report};
 
-use super::backups::restored;
+use super::backups::{restored, restored_tree};
+use super::leader_schedules::{JobHold, due_command};
 
 const MINUTE: Duration = Duration::from_secs(60);
 pub const POOL: &str = "/t/w";
@@ -285,6 +287,95 @@ fn send_with_one_key(world: &mut World, count: usize) {
 }
 
 #[test]
+fn a_scheduled_message_wakes_a_worker_only_when_it_is_due() {
+    let mut world = rested(SLEEP);
+    let later = Change::SendLater {
+        to: path(POOL),
+        messages: vec![NewMessage::of("work")],
+        when: SendTime::After(MINUTE),
+    };
+    change(&mut world, later);
+    for (time, workers) in [(MINUTE - ms(1), 0), (ms(1), 1)] {
+        world.advance(time);
+        if let Some(command) = due_command(&world.sim.cluster, world.sim.wall(), JobHold::default(), || false) {
+            world.command(command);
+        }
+        assert_eq!(awake(&world).len(), workers);
+    }
+}
+
+#[test]
+fn a_third_worker_wakes_after_a_recent_success_or_once_a_message_was_held_for_half_a_second_without_failures() {
+    for (has_failure, since_success, held_for, wakes) in [
+        (true, 499, 0, true),
+        (true, 500, 0, false),
+        (true, 500, 5_000, false),
+        (false, 500, 499, false),
+        (false, 500, 500, true),
+    ] {
+        let mut world = rested("mailbox = { prefetch = 1, max_attempts = 1 }\nsleep = {}");
+        send(&mut world, 2);
+        world.advance(ms(500));
+        // The backlog ages in a paused mailbox, so only the workers decide when it resumes.
+        change(&mut world, Change::Pause(path(POOL)));
+        send(&mut world, 5);
+        world.advance(ms(500));
+        (if has_failure { fail } else { finish })(&mut world, 0);
+        finish(&mut world, 1);
+        world.advance(ms(since_success));
+        change(&mut world, Change::Resume(path(POOL)));
+        world.advance(ms(held_for));
+        assert_eq!(
+            awake(&world).len() > 2,
+            wakes,
+            "{has_failure} {since_success} {held_for}"
+        );
+    }
+}
+
+#[test]
+fn a_worker_that_backs_off_or_has_failed_counts_as_awake() {
+    let mut world = rested("mailbox = {}\nsleep.keep = 1\nrecover = 'never'");
+    for _ in 0..6 {
+        world.crash_times("/t/w/0", 1);
+        assert_eq!(awake(&world), [0]);
+    }
+    world.advance(2 * MINUTE);
+    assert!(world.member("/t/w/0").has_failed_alone() && awake(&world) == [0]);
+}
+
+#[test]
+fn eight_messages_at_once_keep_eight_workers_awake() {
+    for messages in [7, 8] {
+        let mut world = rested(SLEEP);
+        (0..8).for_each(|index| world.start(&worker(index)));
+        world.advance(MINUTE / 2);
+        send(&mut world, messages);
+        (0..8).for_each(|index| finish(&mut world, index));
+        world.advance(MINUTE - ms(1));
+        assert_eq!(awake(&world).len(), messages);
+    }
+}
+
+#[test]
+fn a_worker_keeps_its_budget_and_its_backoff_through_a_sleep() {
+    let budget = "intensity = { max_restarts = 3, within = '1h' }";
+    let backoff = "backoff = { base = '1s', cap = '1m', jitter = 0, reset_after = '1h' }";
+    let mut world = rested(&format!("{SLEEP}\n{budget}\n{backoff}"));
+    for delay in [Some(1_000), Some(2_000), Some(4_000), None] {
+        assert_eq!(awake(&world), [0; 0]);
+        send(&mut world, 1);
+        // A success would reset the backoff.
+        let hands = holds(&world, 0);
+        answer(&mut world, 0, &hands, &Word::Rejected { error: "no".into() });
+        world.crash("/t/w/0", 1);
+        assert_eq!(world.run("/t/w/0").map(|run| run.delay), delay.map(ms));
+        assert_eq!(world.member("/t/w/0").has_failed_alone(), delay.is_none());
+        world.advance(2 * MINUTE);
+    }
+}
+
+#[test]
 fn while_the_awake_workers_fail_no_third_one_wakes_until_one_succeeds() {
     let mut world = rested("mailbox.prefetch = 1\nsleep = {}");
     send(&mut world, 500);
@@ -335,6 +426,55 @@ fn a_last_attempt_that_only_a_new_run_may_take_wakes_one_worker() {
     world.advance(MINUTE / 2);
     assert_eq!(awake(&world), [0, 1]);
     assert_eq!((holds(&world, 0).len(), holds(&world, 1).len()), (0, 1));
+}
+
+#[test]
+fn a_last_attempt_wakes_no_worker_if_two_are_awake() {
+    let mut world = rested("mailbox.max_crashes = 2\nsleep.keep = 2");
+    send(&mut world, 1);
+    let hands = holds(&world, 0);
+    answer(
+        &mut world,
+        0,
+        &hands,
+        &Word::Hung {
+            error: "it hung".into(),
+        },
+    );
+    world.advance(MINUTE / 2);
+    assert_eq!((awake(&world), mailbox(&world).in_flight()), (vec![0, 1], 1));
+}
+
+#[test]
+fn sleeps_in_a_row_take_one_line_of_the_history_for_each_node() {
+    let mut world = World::under(RULES, &["n1", "n2"]);
+    world.apply(&pool(SLEEP));
+    world.advance(2 * MINUTE);
+    for _ in 0..4 {
+        let last = world.last("/t/w/0").node.unwrap();
+        change(&mut world, Change::Drain(last.clone()));
+        send(&mut world, 1);
+        finish(&mut world, 0);
+        world.advance(MINUTE);
+        change(&mut world, Change::Undrain(last));
+    }
+    assert_eq!(
+        Vec::from_iter(world.history("/t/w/0").iter().map(|line| line.count)),
+        [2, 3]
+    );
+}
+
+#[test]
+fn an_awake_worker_leaves_a_drained_or_lost_node_and_the_sleepers_stay_asleep() {
+    let drain: fn(&mut World, &str) = |world, node| change(world, Change::Drain(node.parse().unwrap()));
+    for trouble in [drain, World::lose] {
+        let mut world = rested("mailbox = {}\nsleep.keep = 1");
+        let node = world.node_of("/t/w/0").unwrap();
+        trouble(&mut world, &node);
+        world.advance(MINUTE / 2);
+        assert!(world.is_ready("/t/w/0") && world.node_of("/t/w/0") != Some(node));
+        assert_eq!(awake(&world), [0]);
+    }
 }
 
 #[test]
@@ -459,6 +599,22 @@ fn a_woken_worker_without_room_sleeps_again_once_no_message_waits() {
     assert_eq!(awake(&world).len(), 6);
     (0..3).for_each(|index| finish(&mut world, index));
     assert!(awake(&world) == [0, 1, 2] && is_whole(&world));
+}
+
+#[test]
+fn no_worker_goes_to_sleep_while_a_message_waits_for_one() {
+    let mut world = rested("mailbox.prefetch = 1\nsleep = {}\nslots = 100");
+    send(&mut world, 4);
+    world.advance(2 * MINUTE);
+    assert_eq!((mailbox(&world).waiting(), awake(&world).len()), (1, 4));
+}
+
+#[test]
+fn without_a_rolling_update_the_sleepers_get_a_new_spec_at_once() {
+    let keys = format!("{SLEEP}\nupdate = false");
+    let mut world = rested(&keys);
+    world.apply(&pool(&format!("{keys}\nenv.VERSION = 'new'")));
+    assert_eq!((awake(&world), with_version(&world, "new").len()), (vec![0], 8));
 }
 
 #[test]
@@ -629,6 +785,15 @@ fn sleepers_are_restored_asleep() {
     assert!(awake(&world).is_empty() && is_whole(&world));
     send(&mut world, 1);
     assert_eq!(holds(&world, 0).len(), 1);
+}
+
+#[test]
+fn the_restore_of_a_single_tree_begins_with_a_trial() {
+    let mut world = restored_tree(&rested(SLEEP).sim.cluster, "t");
+    world.start("/t");
+    assert!(awake(&world) == [0] && world.is_ready("/t/w/0"));
+    world.advance(2 * MINUTE);
+    assert_eq!(awake(&world), [0; 0]);
 }
 
 #[test]
