@@ -7,6 +7,7 @@ mod basics;
 mod busy_clusters;
 mod client_replies;
 mod damaged_states;
+mod deletions;
 mod departures;
 mod dependencies;
 mod determinism;
