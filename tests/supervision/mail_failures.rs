@@ -12,13 +12,16 @@ use pando_rules_harness::mail::story::Story;
 use pando_rules_harness::rules::specs::{budget, ms};
 use pando_supervision::{EventKind, report};
 
+mod attempts;
 mod edition_2;
 mod good_messages;
 mod handlers;
 pub mod new_versions;
+mod node_losses;
 pub mod outages;
 mod recovery;
 mod sick_restarts;
+mod sickness;
 
 /// The workers run for this many seconds, and fail on the messages for which `fails` is true.
 fn work(story: &mut Story, seconds: u32, fails: impl Fn(&Story, u64) -> bool) {

@@ -168,3 +168,20 @@ fn a_snapshot_keeps_all_that_is_known_about_failures() {
         sim.replay(from).unwrap();
     }
 }
+
+#[test]
+fn the_retry_delays_end_only_once_the_new_version_has_replaced_all_workers() {
+    let mut pool = Pool::new(RULES, |mailbox| mailbox.retry_delay = secs(3_600));
+    pool.story.send(1);
+    pool.story.say(1, failed(0).1);
+    pool.story.sim.wanted.version = 2;
+    pool.apply(|spec| _ = spec.policies.update.insert(at(), UpdatePolicy::default()));
+    let is_new = |story: &Story, worker| {
+        let process = story.sim.cluster.process(&story.worker(worker));
+        process.is_some_and(|process| process.spec.command.args[0] == "2")
+    };
+    pool.story.advance(ms(100));
+    assert!(is_new(&pool.story, 0) != is_new(&pool.story, 1) && pool.story.row().delayed == 1);
+    pool.run_until(secs(900), |_| done(10), |story| story.row().delayed == 0);
+    assert!(is_new(&pool.story, 0) && is_new(&pool.story, 1) && pool.story.row().delayed == 0);
+}

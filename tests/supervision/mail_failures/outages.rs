@@ -1,8 +1,9 @@
 //! Tests that an outage turns no good message into a dead letter if the workers need their dependency to get ready.
 
 use pando_protocol::cause::ExitHow;
+use pando_protocol::mail::{NewMessage, Treatment};
 use pando_protocol::spec::{MailboxSpec, Recover, RecoverPace, WhenSpent};
-use pando_rules_harness::rules::specs::path;
+use pando_rules_harness::rules::specs::{path, written};
 use pando_supervision::desired::Local;
 use pando_supervision::{Command, RULES, Stamp};
 
@@ -111,6 +112,79 @@ fn any_worker_may_get_the_last_attempt_of_a_message_once_no_worker_is_starting()
         }
     }
     story.done(1);
+}
+
+#[test]
+fn pando_mailbox_retry_does_not_end_the_wait_of_a_last_attempt() {
+    let mut story = after_two_attempts(RULES, Harm::Crash);
+    let (of, numbers, treatment) = (at(), vec![1], Treatment::Retry);
+    story.change(Change::TreatWaiting { of, numbers, treatment }).unwrap();
+    story.advance(secs(60));
+    assert_eq!(story.holder(1), None);
+}
+
+#[test]
+fn other_messages_pass_a_waiting_last_attempt_except_the_later_ones_of_its_key() {
+    let mut story = pool(RULES, 4);
+    story.sim.checks = false; // The model does not know keys.
+    let send = |story: &mut Story, key: &str| {
+        let message = NewMessage::of("x").with_key(key);
+        story.change(Change::send(at(), vec![message], None)).unwrap();
+    };
+    set_away(&mut story, true);
+    send(&mut story, "a");
+    (0..2).for_each(|_| harm(&mut story, 1, Harm::Crash));
+    send(&mut story, "a");
+    send(&mut story, "b");
+    assert_eq!(
+        [1, 2, 3].map(|number| story.holder(number).is_some()),
+        [false, false, true]
+    );
+}
+
+#[test]
+fn a_run_that_passes_its_repeated_readiness_check_again_gets_the_last_attempt() {
+    let mut story = pool(RULES, 1);
+    story.sim.checks = false;
+    let keys = "count = 1\nmailbox = {}\nready = { exec = ['true'], every = '1s' }";
+    let spec = written("name = 'w'\nedition = 2", &[("p", keys)]);
+    story.change(Change::Apply(spec)).unwrap();
+    story.advance(secs(60));
+    let recheck = |story: &mut Story, failure: Option<&str>| {
+        let path = story.worker(0);
+        let observation = Observation::Rechecked {
+            incarnation: story.sim.cluster.run(&path).unwrap().incarnation,
+            path,
+            failure: failure.map(Into::into),
+        };
+        story.sim.machines.values_mut().next().unwrap().runner.say(observation);
+        story.advance(secs(1));
+    };
+    story.send(1);
+    harm(&mut story, 1, Harm::CancelledHang);
+    recheck(&mut story, Some("the database is down"));
+    harm(&mut story, 1, Harm::CancelledHang);
+    assert_eq!(story.holder(1), None);
+    recheck(&mut story, None);
+    assert_eq!(story.holder(1), Some(0));
+}
+
+#[test]
+fn a_message_that_was_only_one_of_several_in_a_crash_does_not_wait_for_a_newly_ready_run() {
+    let mut story = pool(RULES, 3);
+    story.sim.checks = false;
+    story.set(|wanted| wanted.mailbox.max_crashes = Some(1));
+    story.send(6);
+    let suspects = story.holds(0);
+    for number in [story.holds(1), story.holds(2)].concat() {
+        story.done(number);
+    }
+    story.advance(secs(1));
+    set_away(&mut story, true);
+    story.crash(2, &[]);
+    story.crash(0, &suspects);
+    story.change(Change::Stop(story.worker(0))).unwrap();
+    assert_eq!(story.holds(1), suspects[..1]);
 }
 
 #[test]

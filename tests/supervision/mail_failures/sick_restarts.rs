@@ -1,6 +1,6 @@
 //! Tests that the key `recover` restarts a worker that stays sick.
 
-use pando_protocol::spec::Recover;
+use pando_protocol::spec::{Recover, UpdatePolicy};
 use pando_supervision::RULES;
 
 use super::handlers::*;
@@ -83,4 +83,75 @@ fn requested_retry_delays_do_not_count_towards_the_restart_of_a_failing_worker()
     pool.run_for(secs(400), |_| retry_after(secs(20)));
     pool.run_for(secs(200), |_| failed(10));
     assert!(run_since(&pool.story, 0).max(run_since(&pool.story, 1)) < secs(1));
+}
+
+/// One worker that has been sick for this long, and holds the new messages 6 and 7.
+fn sick_for(time: Duration) -> Story {
+    let mut pool = Pool::new(RULES, |mailbox| mailbox.retry_delay = secs(3_600));
+    pool.story.sim.wanted.count = 1;
+    pool.apply(|_| {});
+    let mut story = pool.story;
+    story.send(5);
+    (1..=5).for_each(|number| story.say(number, failed(0).1));
+    story.advance(time);
+    story.send(2);
+    story
+}
+
+/// The history of the restarts of a worker for its failures.
+fn sick_restarts(story: &Story, worker: u32) -> Vec<String> {
+    let history = report::history(&story.sim.cluster, &story.worker(worker)).unwrap();
+    let causes = history.into_iter().map(|row| row.cause.message);
+    causes.filter(|cause| cause.contains("keep failing")).collect()
+}
+
+#[test]
+fn a_worker_that_fails_again_after_a_minute_of_sickness_is_stopped_gracefully_and_the_history_says_why() {
+    for (millis, restarts) in [(59_999, 0), (60_000, 1)] {
+        let mut story = sick_for(ms(millis));
+        assert!(
+            sick_restarts(&story, 0).is_empty(),
+            "only a further failure restarts it"
+        );
+        story.say(6, failed(0).1);
+        let expected = vec!["restarted because its messages keep failing (SIGTERM)"; restarts];
+        assert_eq!(sick_restarts(&story, 0), expected);
+        assert_eq!((story.paid(0), story.charged(7)), (0, 0));
+    }
+}
+
+#[test]
+fn a_worker_that_holds_other_messages_is_restarted_only_if_an_older_new_message_fails() {
+    for (number, restarts) in [(6, 1), (7, 0)] {
+        let mut story = sick_for(secs(60));
+        story.say(number, failed(0).1);
+        assert_eq!(sick_restarts(&story, 0).len(), restarts);
+    }
+}
+
+#[test]
+fn a_sick_worker_waits_at_most_a_minute_for_the_restart_of_another() {
+    let mut pool = Pool::new(RULES, |_| {});
+    pool.story.sim.health.is_dependency_away = true;
+    pool.story.send(200);
+    for restarts in [1, 2] {
+        let is_restarted = |story: &Story| sick_restarts(story, 0).len() + sick_restarts(story, 1).len() == restarts;
+        let took = pool.run_until(secs(600), |_| failed(10), is_restarted);
+        assert!((secs(57)..secs(63)).contains(&took), "{took:?}");
+    }
+}
+
+#[test]
+fn a_sick_new_worker_is_not_restarted_during_its_rolling_update() {
+    let mut pool = Pool::new(RULES, |_| {});
+    pool.story.sim.wanted.count = 1;
+    pool.apply(|_| {});
+    pool.story.sim.wanted.version = 2;
+    pool.apply(|spec| _ = spec.policies.update.insert(at(), UpdatePolicy::default()));
+    pool.run_for(secs(1), |_| failed(10));
+    pool.story.send(20);
+    let is_halted = |story: &Story| !events(story, EventKind::UpdateHalted).is_empty();
+    let took = pool.run_until(secs(900), |_| failed(10), is_halted);
+    assert!(took > secs(90) && is_halted(&pool.story), "{took:?}");
+    assert_eq!((pool.sick(), sick_restarts(&pool.story, 0).len()), (1, 0));
 }

@@ -1,0 +1,117 @@
+//! Tests the steps by which a message is found to kill nodes.
+
+use pando_protocol::ids::NodeName;
+use pando_protocol::mail::{DeathKind, Treatment};
+use pando_protocol::message::MailChanged;
+use pando_supervision::mail::State;
+
+use super::attempts::{crash_on, pool, wait_for};
+use super::handlers::secs;
+use super::*;
+
+/// The node that holds this message is lost, and joins again.
+fn lose_holder(story: &mut Story, number: u64) -> NodeName {
+    wait_for(story, number);
+    let node = story.node_of(story.holder(number).unwrap());
+    story.lose(&node);
+    story.join(&node);
+    node
+}
+
+fn losses(story: &Story, number: u64) -> u32 {
+    let record = story.mailbox().messages[number].failure_record.as_ref();
+    record.map_or(0, |record| record.node_losses)
+}
+
+#[test]
+fn a_loss_counts_for_each_message_on_that_node_and_for_no_other_and_they_wait_a_second() {
+    let mut story = pool(2, |_| {});
+    story.send(4);
+    let accused = story.holds(0);
+    lose_holder(&mut story, accused[0]);
+    for number in 1..=4 {
+        assert_eq!(losses(&story, number), u32::from(accused.contains(&number)));
+    }
+    assert_eq!(wait_for(&mut story, accused[0]), secs(1));
+}
+
+#[test]
+fn by_default_a_message_gets_its_trial_after_four_losses_and_is_dead_three_seconds_after_the_fifth() {
+    let mut story = pool(1, |_| {});
+    story.send(2);
+    for _ in 0..4 {
+        wait_for(&mut story, 1);
+        assert_eq!(story.holds(0), [1, 2]);
+        lose_holder(&mut story, 1);
+    }
+    wait_for(&mut story, 1);
+    assert_eq!(story.holds(0), [1]);
+    lose_holder(&mut story, 1);
+    story.advance(ms(2_999));
+    assert_eq!(story.row().dead, 0);
+    story.advance(ms(1));
+    assert_eq!(story.dead(), [1]);
+    assert_eq!(story.mailbox().dead[&1].kind, DeathKind::NodeLosses);
+}
+
+#[test]
+fn the_pause_before_a_repeated_trial_begins_at_6_to_16_seconds_and_grows_to_at_most_166() {
+    let mut story = pool(1, |mailbox| mailbox.max_node_losses = 2);
+    story.send(1);
+    lose_holder(&mut story, 1);
+    let mut pauses = Vec::new();
+    for most in [16, 26, 46, 86, 166, 166, 166, 166, 166, 166] {
+        let lost = lose_holder(&mut story, 1);
+        let other = story.sim.machines.keys().find(|node| **node != lost).unwrap().clone();
+        story.lose(&other);
+        story.join(&other);
+        let State::Delayed(until) = story.mailbox().messages[1].state else {
+            panic!("{:?}", story.row());
+        };
+        pauses.push(until - story.sim.now);
+        assert!((secs(6)..=secs(most)).contains(&(until - story.sim.now)), "{pauses:?}");
+    }
+    assert!(pauses.iter().any(|pause| *pause > secs(86)), "{pauses:?}");
+}
+
+#[test]
+fn in_a_buffer_a_loss_counts_only_for_the_oldest_prefetch_plus_64_messages() {
+    let mut story = pool(1, |mailbox| mailbox.prefetch = 2);
+    story.send(1_000);
+    while story.holds(0).len() < 100 {
+        story.done(story.holds(0)[0]);
+        story.advance(Duration::from_micros(100));
+    }
+    let held = story.holds(0);
+    lose_holder(&mut story, held[0]);
+    let accused = held.iter().filter(|number| losses(&story, **number) == 1);
+    assert!(accused.eq(&held[..2 + 64]));
+}
+
+#[test]
+fn a_trial_does_not_wait_for_a_newly_ready_run_even_if_it_is_a_last_attempt() {
+    let mut story = pool(3, |mailbox| mailbox.max_node_losses = 2);
+    story.send(1);
+    for _ in 0..2 {
+        crash_on(&mut story, 1);
+        story.advance(secs(1));
+    }
+    story.sim.health.is_dependency_away = true;
+    lose_holder(&mut story, 1);
+    assert_eq!(wait_for(&mut story, 1), secs(1));
+}
+
+#[test]
+fn pando_mailbox_retry_ends_the_wait_after_a_loss_but_not_the_wait_for_a_verdict() {
+    let mut story = pool(3, |mailbox| mailbox.max_node_losses = 2);
+    story.send(1);
+    for retried in [1, 0] {
+        story.advance(secs(5));
+        lose_holder(&mut story, 1);
+        let (of, numbers, treatment) = (at(), vec![1], Treatment::Retry);
+        let outcome = story.change(Change::TreatWaiting { of, numbers, treatment });
+        assert_eq!(outcome, Ok(Some(MailChanged::Moved(retried))));
+    }
+    story.advance(secs(3));
+    assert_eq!(story.dead(), [1]);
+}
