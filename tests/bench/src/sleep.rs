@@ -27,6 +27,8 @@ const PACED: u32 = 201;
 async fn pool(keys: &str) -> (Load, std::path::PathBuf) {
     let cluster = super::cluster().await;
     let file = cluster.folder().join("handled");
+    // A confined child cannot create a file beside the folders of the nodes.
+    std::fs::write(&file, "").expect("the file for the workers");
     let own = std::env::current_exe().expect("the path of this program");
     let spec = format!(
         "edition = 4\nname = 'bench'\n[[children]]\nid = 'work'\ncommand = [{own:?}, {file:?}]\n\
