@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use pando_node_consensus::storage::aside;
 use pando_node_consensus::storage::format::StoredLogId;
@@ -45,6 +46,22 @@ pub const HARMS: [DamageKind; 8] = [
     DamageKind::BitInNodeId,
 ];
 
+/// The summary counts any harm under this name too, if the voter takes snapshots often.
+const WITH_SMALL_LOG: &str = "any with a small log";
+
+static INFLICTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// The names of all kinds of damage in the summary of a search.
+pub fn names() -> Vec<String> {
+    let harms = HARMS.iter().map(|harm| format!("{harm:?}"));
+    harms.chain([WITH_SMALL_LOG.to_owned()]).collect()
+}
+
+/// The kinds of damage that this run has caused.
+pub fn inflicted() -> BTreeSet<String> {
+    INFLICTED.lock().expect("a lock").clone()
+}
+
 #[derive(Default)]
 pub struct Damage {
     damaged: BTreeSet<usize>,
@@ -57,13 +74,16 @@ pub struct Damage {
 
 impl Damage {
     /// Cuts the power of a machine, and damages its files. If it lacks the file for this harm, `node.id` is hit.
-    pub fn inflict(&mut self, index: usize, machine: &mut Machine, number: u64) {
+    pub fn inflict(&mut self, index: usize, machine: &mut Machine, number: u64, has_small_log: bool) {
         machine.lose_power();
         machine.needs_repair = true;
         self.damaged.insert(index);
         for harm in [HARMS[number as usize - 1], DamageKind::BitInNodeId] {
             if harm.apply(machine.data()).is_ok() {
                 trace(format!("{}: its files get the harm {harm:?}", machine.name()));
+                let mut inflicted = INFLICTED.lock().expect("a lock");
+                inflicted.insert(format!("{harm:?}"));
+                inflicted.extend(has_small_log.then(|| WITH_SMALL_LOG.to_owned()));
                 return;
             }
         }

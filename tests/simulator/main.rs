@@ -59,9 +59,12 @@ use crate::surroundings::shared;
 /// Runs simulated clusters through schedules of faults, and checks Pando's promises.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// The seeds: one number, or A..B without B.
-    #[arg(long, value_parser = seeds)]
-    seeds: Range<u64>,
+    /// The seeds, with commas between them. A..B is a range without B.
+    #[arg(long, required = true, value_delimiter = ',', value_parser = seeds)]
+    seeds: Vec<Range<u64>>,
+    /// Fails unless the seeds together put each promise to the test, and cause each kind of damage.
+    #[arg(long)]
+    complete: bool,
     /// For how many simulated seconds faults happen.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
@@ -92,6 +95,10 @@ struct Arguments {
 }
 
 impl Arguments {
+    fn seeds(&self) -> impl Iterator<Item = u64> {
+        self.seeds.iter().cloned().flatten()
+    }
+
     fn setup(&self, seed: u64) -> Setup {
         Setup::of(seed, self.plain, &self.parts)
     }
@@ -143,7 +150,7 @@ fn main() -> ExitCode {
             search::print_outcome(0, 0, Some(&("nothing panics", panic.to_string())));
             std::process::exit(0);
         }));
-        let seed = arguments.seeds.start;
+        let seed = arguments.seeds[0].start;
         world::run(
             seed,
             arguments.setup(seed),

@@ -51,6 +51,8 @@ pub const STAYING: &str = "/stay/db";
 pub const EVERY_NODE: &str = "/every-node/";
 pub const CRON_JOB: &str = "/cron/job";
 pub const CRON_EVERY_MS: u64 = 2_000;
+/// The children below this path have the same fixed port.
+pub const WITH_FIXED_PORT: &str = "/ports/";
 pub const NODE_CRON: &str = "/node-cron/";
 /// The children that are spawned from the template.
 pub const SPAWNED: [&str; 2] = ["/template/session/alice", "/template/session/bob"];

@@ -26,7 +26,7 @@ pub const SLOWEST_HEALTHY_SYNC_MS: u64 = 8;
 pub const WAN_SCALE: u64 = 10;
 
 /// A log of this size makes voters take and send snapshots.
-const SMALL_LOG_BYTES: u64 = 2 << 10;
+pub const SMALL_LOG_BYTES: u64 = 2 << 10;
 
 /// The rules of the last four releases.
 const RELEASED_RULES: [u32; 4] = [7, 8, 9, 6];

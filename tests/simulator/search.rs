@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Arguments;
 use crate::chances::{self, FREQUENT, PROMISES};
+use crate::damage;
 use crate::schedule::{self, Fault};
 use crate::sightings::{self, SITUATIONS};
 
@@ -20,6 +21,7 @@ const CHECKED_SEEDS: usize = 1_000;
 const BROAD_SEARCH: u64 = 200;
 /// With faults of this many seconds, it must also put each promise to the test. Shorter ones end before the limits do.
 const FULL_SECONDS: u64 = 30;
+const ADD_A_SEED: &str = "run other seeds one at a time, and add one whose summary has it";
 
 /// The last line that a run prints.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -29,6 +31,8 @@ struct Outcome {
     situations: BTreeSet<String>,
     /// The promises that the run could have broken.
     chances: BTreeSet<String>,
+    /// The kinds of damage that have hit a voter.
+    harms: BTreeSet<String>,
     /// The broken promise and the details.
     violation: Option<(String, String)>,
 }
@@ -42,6 +46,7 @@ pub fn print_outcome(milliseconds: u64, digest: u64, violation: Option<&(&str, S
             digest,
             situations: sightings::seen(),
             chances: chances::noted(),
+            harms: damage::inflicted(),
             violation
         })
     );
@@ -56,6 +61,8 @@ struct Totals {
     situations: BTreeMap<String, u64>,
     /// How many schedules could have broken each promise.
     chances: BTreeMap<String, u64>,
+    /// How many schedules have caused each kind of damage.
+    harms: BTreeMap<String, u64>,
     digest: u64,
 }
 
@@ -63,7 +70,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     crate::c_library::end_with_closed_output();
     let needed = arguments.faults.iter().flatten().map(Fault::needed_machines).max();
     let is_too_small = |seed: &u64| Some(arguments.setup(*seed).machines.len()) < needed;
-    if let Some(seed) = arguments.seeds.clone().take(CHECKED_SEEDS).find(is_too_small) {
+    if let Some(seed) = arguments.seeds().take(CHECKED_SEEDS).find(is_too_small) {
         let nodes = arguments.setup(seed).machines.len();
         eprintln!("error: a fault names a node that seed {seed} does not have; use n1 to n{nodes}, or another seed");
         return ExitCode::from(2);
@@ -72,9 +79,9 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     let jobs = arguments
         .jobs
         .unwrap_or(cores)
-        .min(arguments.seeds.end - arguments.seeds.start);
+        .min(arguments.seeds().take(CHECKED_SEEDS).count() as u64);
     let (seeds, totals, began) = (
-        Mutex::new(arguments.seeds.clone()),
+        Mutex::new(arguments.seeds()),
         Mutex::new(Totals::default()),
         Instant::now(),
     );
@@ -92,6 +99,9 @@ pub fn run(arguments: &Arguments) -> ExitCode {
                     for promise in outcome.chances {
                         *totals.chances.entry(promise).or_default() += 1;
                     }
+                    for harm in outcome.harms {
+                        *totals.harms.entry(harm).or_default() += 1;
+                    }
                     for name in outcome.situations {
                         *totals.situations.entry(name).or_default() += 1;
                     }
@@ -105,13 +115,15 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         failures,
         situations,
         chances,
+        harms,
         digest,
     } = totals.into_inner().expect("a lock");
     let reached = SITUATIONS.map(|(name, _)| format!("{name} {}", situations.get(name).unwrap_or(&0)));
     println!("schedules that reached a situation: {}", reached.join(", "));
     let is_broad = schedules >= BROAD_SEARCH && arguments.faults.is_none() && arguments.kinds.is_empty();
     let is_full = is_broad && arguments.seconds >= FULL_SECONDS && arguments.setup_flags().is_empty();
-    let has_weak_check = report_chances(&chances, schedules, is_full);
+    let has_weak_check = report_chances(&chances, schedules, is_full, arguments.complete);
+    let lacks_harm = report_harms(&harms, arguments.complete);
     let has_gap = is_broad && situations.len() < SITUATIONS.len();
     if has_gap {
         println!(
@@ -124,15 +136,16 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         "{schedules} schedules, {failures} failed, digest {digest:016x}, {simulated:.0} simulated seconds, {speed:.1} per \
          second and job"
     );
-    if failures == 0 && !has_gap && !has_weak_check {
+    if failures == 0 && !has_gap && !has_weak_check && !lacks_harm {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     }
 }
 
-/// Prints how many schedules could have broken each promise. Returns whether that is too few for a full search.
-fn report_chances(chances: &BTreeMap<String, u64>, schedules: u64, is_full: bool) -> bool {
+/// Prints how many schedules could have broken each promise. Returns whether that is too few for a full search,
+/// or for seeds that must be complete.
+fn report_chances(chances: &BTreeMap<String, u64>, schedules: u64, is_full: bool, is_complete: bool) -> bool {
     let count = |promise: &str| chances.get(promise).copied().unwrap_or(0);
     let counts = Vec::from_iter(PROMISES.iter().map(|promise| format!("{promise} {}", count(promise))));
     println!("schedules in which a promise could have failed: {}", counts.join(", "));
@@ -148,9 +161,28 @@ fn report_chances(chances: &BTreeMap<String, u64>, schedules: u64, is_full: bool
                 "the search fails because \"{promise}\" applied in fewer than {needed} schedules: narrow its excuses"
             );
             is_too_few = true;
+        } else if is_complete && count(promise) == 0 {
+            println!("the search fails because \"{promise}\" applied in no schedule: {ADD_A_SEED}");
+            is_too_few = true;
         }
     }
     is_too_few
+}
+
+/// Prints how many schedules have caused each kind of damage. Returns whether seeds that must be complete lack one.
+fn report_harms(harms: &BTreeMap<String, u64>, is_complete: bool) -> bool {
+    let names = damage::names();
+    let counts = Vec::from_iter(
+        names
+            .iter()
+            .map(|name| format!("{name} {}", harms.get(name).unwrap_or(&0))),
+    );
+    println!("schedules that damaged a voter: {}", counts.join(", "));
+    let missing = Vec::from_iter(names.iter().filter(|name| is_complete && !harms.contains_key(*name)));
+    for name in &missing {
+        println!("the search fails because no schedule had the damage \"{name}\": {ADD_A_SEED}");
+    }
+    !missing.is_empty()
 }
 
 fn try_seed(arguments: &Arguments, seed: u64) -> Outcome {

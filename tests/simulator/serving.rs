@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use pando_protocol::ids::Incarnation;
 use pando_supervision::Cluster;
-use pando_supervision::cluster::Stage;
+use pando_supervision::cluster::{Stage, StopReason};
 
 use crate::availability::Availability;
 use crate::chances;
@@ -28,8 +28,8 @@ struct Process {
     was_reported: bool,
     /// Whether its node may have lost a lease while it ran.
     may_be_cut_off: bool,
-    /// Whether the rules have asked it to stop. A node that is cut off obeys only when it returns.
-    was_asked_to_stop: bool,
+    /// Whether a drain has asked it to stop. A node that is cut off obeys only when it returns.
+    was_moved_by_drain: bool,
 }
 
 impl Serving {
@@ -42,12 +42,13 @@ impl Serving {
                 process.has_served |= process.serves;
                 process.was_reported = process.was_reported || is_reported(child, cluster);
                 process.may_be_cut_off |= availability.may_have_lost_lease(index);
-                process.was_asked_to_stop = process.was_asked_to_stop || is_asked_to_stop(child, cluster);
+                let stop = stop_of(child, cluster);
+                process.was_moved_by_drain |= stop == Some(StopReason::Drain);
                 if process.serves && process.may_be_cut_off {
                     chances::note("the copy that serves stays");
                 }
                 let is_stopped = served && !process.serves && machine.is_active();
-                let is_planned = process.was_asked_to_stop || is_drained(machine, cluster);
+                let is_planned = stop.is_some() || process.was_moved_by_drain || is_drained(machine, cluster);
                 if is_stopped && !is_planned && !self.is_replaced(child, machines) {
                     let details = format!(
                         "{} is stopped on n{} before a replacement is ready",
@@ -79,9 +80,9 @@ fn is_reported(child: &Child, cluster: &Cluster) -> bool {
     run.is_some_and(|run| run.incarnation == child.incarnation && matches!(run.stage, Stage::Ready { .. }))
 }
 
-fn is_asked_to_stop(child: &Child, cluster: &Cluster) -> bool {
-    let run = cluster.run(&child.path.parse().expect("a path"));
-    run.is_some_and(|run| run.incarnation == child.incarnation && run.stopping.is_some())
+fn stop_of(child: &Child, cluster: &Cluster) -> Option<StopReason> {
+    let run = cluster.run(&child.path.parse().expect("a path"))?;
+    run.stopping.filter(|_| run.incarnation == child.incarnation)
 }
 
 fn is_drained(machine: &Machine, cluster: &Cluster) -> bool {

@@ -19,7 +19,9 @@ use crate::availability::Availability;
 use crate::chances;
 use crate::machine::Machine;
 use crate::majority::{Majority, Working};
-use crate::parts::{CRON_EVERY_MS, CRON_JOB, EVERY_NODE, KEPT, PATIENCE_MS, PATIENT, WEB, may_stay_down};
+use crate::parts::{
+    CRON_EVERY_MS, CRON_JOB, EVERY_NODE, KEPT, PATIENCE_MS, PATIENT, WEB, WITH_FIXED_PORT, may_stay_down,
+};
 use crate::schedule::{Fault, FaultKind, Setup};
 use crate::surroundings::{now, scaled, violate, with_lease};
 
@@ -114,6 +116,9 @@ impl Starts {
             let owed = before.remove(name);
             if (!is_ready || owed.is_some())
                 && let Some(limit) = limit_of(path, setup, cluster)
+                && healthy
+                    .iter()
+                    .any(|index| has_free_port(&machines[*index], path, cluster))
             {
                 let hosts = hosts_of(path, machines, cluster);
                 self.judge(
@@ -208,16 +213,29 @@ fn hosts_of(path: &Path, machines: &[Machine], cluster: &Cluster) -> Vec<usize> 
     hosts
 }
 
+/// Whether no other child on a machine has the fixed port of this one. A child prefers a half-broken node with its port
+/// to a healthy one without.
+fn has_free_port(machine: &Machine, path: &Path, cluster: &Cluster) -> bool {
+    let has_port = |path: &Path| path.as_str().starts_with(WITH_FIXED_PORT);
+    let is_there = |other: &Path| cluster.run(other).is_some_and(|run| run.node == *machine.name());
+    !has_port(path)
+        || !cluster
+            .members
+            .keys()
+            .any(|other| other != path && has_port(other) && is_there(other))
+}
+
 /// How long the member at `path` may take to become ready, if that is promised.
 fn limit_of(path: &Path, setup: &Setup, cluster: &Cluster) -> Option<u64> {
     let process = cluster.process(path).filter(|process| !process.is_spare)?;
+    if cluster.member(path)?.is_asleep() {
+        return None;
+    }
     let spec = &process.spec;
     let is_exempt = spec.job.is_some() || spec.on_every_node || spec.place.stay || path.as_str() == KEPT;
     let own = match spec.command.program.as_str() {
         _ if path.as_str() == CRON_JOB => CRON_EVERY_MS,
         _ if is_exempt => return None,
-        // It prefers a half-broken node with its port to a healthy one without.
-        _ if spec.has_ports() => return None,
         program if may_stay_down(program) => return None,
         WEB => setup.web_start_ms,
         PATIENT => scaled(PATIENCE_MS),

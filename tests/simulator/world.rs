@@ -29,7 +29,7 @@ use crate::parts::{Part, TASKS, draw_outage};
 use crate::random::Random;
 use crate::requests::Requests;
 use crate::safety::Safety;
-use crate::schedule::{Fault, FaultKind, Setup, Target};
+use crate::schedule::{Fault, FaultKind, SMALL_LOG_BYTES, Setup, Target};
 use crate::serving::Serving;
 use crate::starts::Starts;
 use crate::starved_leader::StarvedLeader;
@@ -277,7 +277,10 @@ impl World {
                     self.truth.stored.note_wipe(machine.data());
                     machine.wipe();
                 }
-                FaultKind::Damage => self.damage.inflict(index, machine, fault.value),
+                FaultKind::Damage => {
+                    self.damage
+                        .inflict(index, machine, fault.value, self.setup.log_bytes == SMALL_LOG_BYTES)
+                }
                 FaultKind::Handover => machine.begin_handover(fault.value),
                 FaultKind::Shutdown => machine.shut_down(),
                 FaultKind::Large => self

@@ -5,8 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::SessionId;
 use pando_protocol::mail::DeathKind;
+use pando_supervision::Cluster;
 
 use super::Report;
 use super::policies::MailPolicy;
@@ -40,6 +42,8 @@ pub struct Attempts {
     leaked_in: Option<SessionId>,
     /// How, where and when the last run ended.
     last: Option<(TaskEvent, SessionId, u64)>,
+    /// The worker that has crashed in the last run.
+    crashed_worker: Option<String>,
 }
 
 impl Attempts {
@@ -57,6 +61,17 @@ impl Attempts {
         // The node keeps a reported hang until the end of the process, and it counts even if that was asked to stop.
         let counts = !report.is_ending || event == TaskEvent::LeakEnded;
         self.last = counts.then(|| (event, report.session, now()));
+        self.crashed_worker = matches!(event, TaskEvent::Crashed { .. }).then(|| report.path.clone());
+    }
+
+    /// A slow leader may have ordered a stop before a crash, although the node has not heard of it. That crash is free.
+    pub fn excuse_crash_after_stop(&mut self, cluster: &Cluster) {
+        let worker = self.crashed_worker.take().map(|path| path.parse().expect("a path"));
+        let member = worker.and_then(|path| cluster.member(&path));
+        let cause = member.and_then(|member| member.last_cause()?.innermost());
+        if cause.is_some_and(|cause| cause.class == CauseClass::Stopped && cause.code == Some(1)) {
+            self.last = None;
+        }
     }
 
     pub fn check_begin(

@@ -94,7 +94,11 @@ pub fn stop_workers(random: &mut Random, policy: &mut MailPolicy, clients: &mut 
         count: count as u32,
     };
     let (change, undo) = match random.within(0..4) {
-        0 if workers > 1 => (scale(1), Some(scale(workers))),
+        0 if workers > 1 => {
+            // A worker that is added again before it has gone ends the retry delays, as a new version does.
+            policy.has_new_version = true;
+            (scale(1), Some(scale(workers)))
+        }
         1 => (Change::Restart(Path::root(&pool.tree())), None),
         2 => {
             policy.has_new_version = true;

@@ -285,7 +285,7 @@ fn shares_port(machines: &[Machine]) -> bool {
     let listeners = |machine: &Machine| {
         machine
             .children()
-            .filter(|child| child.path.starts_with("/ports/"))
+            .filter(|child| child.path.starts_with(crate::parts::WITH_FIXED_PORT))
             .count()
     };
     machines.iter().any(|machine| listeners(machine) > 1)

@@ -146,6 +146,7 @@ impl Tasks {
                 attempt,
                 is_redelivered,
             } => {
+                attempts.excuse_crash_after_stop(cluster);
                 attempts.check_begin(id, (attempt, is_redelivered), &self.policy, is_stable);
                 if self.dead.contains(id) {
                     violate("attempts are exact", format!("the dead letter {id} runs"));

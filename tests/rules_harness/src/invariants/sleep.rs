@@ -158,6 +158,8 @@ fn has_due_message(cluster: &Cluster, mailbox: &Mailbox) -> bool {
 pub(super) fn waits_for_rate(cluster: &Cluster, mailbox: &Mailbox) -> bool {
     let sessions = cluster.nodes.values().flat_map(|node| node.sessions.values());
     let mut deliveries = sessions.flat_map(|session| session.deliveries.values());
-    mailbox.next_turn() > cluster.head.now
+    // The timer of a high rate collects the turns of half that time.
+    let interval = mailbox.spec.rate.map_or(CATCH_UP, |rate| rate.interval());
+    mailbox.next_turn() + (CATCH_UP / 2).saturating_sub(interval) > cluster.head.now
         || deliveries.any(|one| one.is_node_check && mailbox.turns.kept_for == Some(one.message))
 }
