@@ -279,7 +279,7 @@ impl World {
                 }
                 FaultKind::Damage => {
                     self.damage
-                        .inflict(index, machine, fault.value, self.setup.log_bytes == SMALL_LOG_BYTES)
+                        .inflict(index, machine, fault.value, self.setup.log_bytes == SMALL_LOG_BYTES);
                 }
                 FaultKind::Handover => machine.begin_handover(fault.value),
                 FaultKind::Shutdown => machine.shut_down(),

@@ -22,6 +22,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 pub const POOL: &str = "/t/w";
 const SLEEP: &str = "mailbox = {}\nsleep = {}";
 
+type Trouble = fn(&mut World, &str);
+
 pub fn pool(keys: &str) -> TreeSpec {
     written("edition = 4\nname = 't'", &[("w", &format!("count = 8\n{keys}"))])
 }
@@ -501,7 +503,7 @@ fn a_waking_worker_prefers_its_last_node_unless_that_is_drained_or_lost() {
         &[("a", &format!("count = 3\nplace.node = '{last}'"))],
     );
     world.apply(&others);
-    let troubles: [(fn(&mut World, &str), bool); 3] = [
+    let troubles: [(Trouble, bool); 3] = [
         (|_, _| (), true),
         (|world, node| change(world, Change::Drain(node.parse().unwrap())), false),
         (World::lose, false),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use pando_protocol::ids::{Path, SessionId};
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::Change;
+use pando_supervision::cluster::Member;
 use pando_supervision::{Cluster, report};
 
 use super::policies::MailPolicy;
@@ -25,7 +26,7 @@ const BROKEN_POOL: &str = "/sleeping/pool";
 
 /// Whether this worker is being stopped, because it goes to sleep.
 pub fn goes_to_sleep(cluster: &Cluster, worker: &Path) -> bool {
-    cluster.member(worker).is_some_and(|member| member.is_asleep())
+    cluster.member(worker).is_some_and(Member::is_asleep)
 }
 
 #[derive(Default)]

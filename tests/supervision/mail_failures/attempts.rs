@@ -167,7 +167,7 @@ fn after_a_normal_exit_a_worker_without_starts_first_retries_its_message_alone_a
 #[test]
 fn a_worker_whose_last_message_failed_gets_new_messages_before_retries() {
     let mut story = pool(1, |mailbox| {
-        (mailbox.prefetch, mailbox.retry_delay) = (1, Duration::ZERO)
+        (mailbox.prefetch, mailbox.retry_delay) = (1, Duration::ZERO);
     });
     story.send(3);
     story.say(1, failed("down"));

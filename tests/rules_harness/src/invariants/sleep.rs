@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
+use pando_protocol::spec::DeliveryRate;
 use pando_supervision::check::is_held_or_removed;
 use pando_supervision::cluster::{Cluster, DownReason, Member, ProcessPhase, Run};
 use pando_supervision::mail::Mailbox;
@@ -159,7 +160,7 @@ pub(super) fn waits_for_rate(cluster: &Cluster, mailbox: &Mailbox) -> bool {
     let sessions = cluster.nodes.values().flat_map(|node| node.sessions.values());
     let mut deliveries = sessions.flat_map(|session| session.deliveries.values());
     // The timer of a high rate collects the turns of half that time.
-    let interval = mailbox.spec.rate.map_or(CATCH_UP, |rate| rate.interval());
+    let interval = mailbox.spec.rate.map_or(CATCH_UP, DeliveryRate::interval);
     mailbox.next_turn() + (CATCH_UP / 2).saturating_sub(interval) > cluster.head.now
         || deliveries.any(|one| one.is_node_check && mailbox.turns.kept_for == Some(one.message))
 }
