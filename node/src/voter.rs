@@ -148,8 +148,13 @@ impl ControlPlane {
         let retention = Retention {
             log: log.clone(),
             snapshots: snapshots.clone(),
-            limits: Limits::for_size(log_bytes),
+            limits: Limits {
+                allows_long_log: config.log_bytes.is_none(),
+                ..Limits::for_size(log_bytes)
+            },
             on_disk: ends.on_disk,
+            disk: disk.clone(),
+            needs_short_log: control.needs_short_log.subscribe(),
         };
         let evidence = Evidence::default();
         if peers.cluster_id_check().id().is_some() || has_files_aside {

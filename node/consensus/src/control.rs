@@ -81,6 +81,8 @@ pub struct Control {
     pub instruments: Instruments,
     /// The sizes of this voter's log and snapshot.
     pub on_disk: watch::Receiver<OnDisk>,
+    /// Asks for a snapshot instead of a long log, because a handover is near.
+    pub needs_short_log: watch::Sender<bool>,
     /// The build of Pando that each node runs.
     pub builds: Builds,
     /// The routing table of the services. This voter updates it only while it leads.
@@ -503,6 +505,7 @@ impl Control {
             events,
             instruments,
             on_disk: ends.on_disk.subscribe(),
+            needs_short_log: watch::Sender::default(),
             builds: Builds::default(),
             routes: watch::Sender::default(),
             twins: RefusedTwins::default(),

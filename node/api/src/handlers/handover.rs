@@ -26,6 +26,8 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 const DISK_LIMIT: Duration = Duration::from_secs(5);
 /// A voter has this long to read its log and its snapshot, and to repair them.
 const FILES_LIMIT: Duration = Duration::from_secs(30);
+/// A voter with a long log has this long to write a snapshot.
+const SNAPSHOT_LIMIT: Duration = Duration::from_secs(300);
 const NO_LEADER: &str = "no leader answers: check `pando status`, and try again";
 
 impl Api {
@@ -120,10 +122,12 @@ impl Api {
         Box::pin(async move {
             loop {
                 let force = self.upgrade.handover_requested().await;
+                self.set_needs_short_log(true);
                 match self.prepare_handover(force).await {
                     Ok(_notice) => self.children.handover().freeze_runner().await,
                     Err(why) => self.children.handover().cancel(&why),
                 }
+                self.set_needs_short_log(false);
             }
         })
     }
@@ -133,9 +137,30 @@ impl Api {
         timeout(DISK_LIMIT, self.children.disk().inspect())
             .await
             .map_err(|_| "its disk hangs: repair it, and try again")?;
+        self.await_short_log().await?;
         self.ensure_files_intact(FILES_LIMIT).await?;
         // The moves may have taken minutes, so the program and the other voters are checked again.
         self.permit_handover(force).await.map_err(|why| why.to_string())
+    }
+
+    fn set_needs_short_log(&self, is_needed: bool) {
+        if let Some(control) = &self.control {
+            control.needs_short_log.send_replace(is_needed);
+        }
+    }
+
+    /// The new program applies the log again, and must be done before the lease ends.
+    async fn await_short_log(&self) -> Result<(), &'static str> {
+        let Some(control) = &self.control else { return Ok(()) };
+        let deadline = Instant::now() + SNAPSHOT_LIMIT;
+        while control.on_disk.borrow().is_log_long {
+            if Instant::now() > deadline {
+                return Err("it has not finished a snapshot: check `pando node disk`, and try again");
+            }
+            self.children.handover().wait_for("it writes a snapshot".into());
+            sleep(POLL_EVERY).await;
+        }
+        Ok(())
     }
 
     /// Moves the mailbox workers of whole pools in turn. The runner stops those that stay.

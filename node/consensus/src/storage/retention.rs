@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, RaftMetrics};
-use pando_node_host::disk::DiskSpace;
+use pando_node_host::disk::{Disk, DiskSpace};
 use tokio::sync::watch;
 
 use super::StorageError;
@@ -43,6 +43,8 @@ const TIME_SLOT: Duration = Duration::from_secs(2);
 /// The number of snapshot bytes that a disk is expected to write within one [`TIME_SLOT`], even while it has other writes.
 /// Larger snapshots get longer slots.
 const OF_ONE_TIME_SLOT: u64 = 128 << 20;
+/// A disk has room for a long log while it could hold this many further snapshots.
+const SPARE_SNAPSHOTS: u64 = 3;
 
 /// The sizes at which a voter takes snapshots and purges its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,6 +58,9 @@ pub struct Limits {
     /// The most growth of the log, in bytes, before a snapshot is taken. It limits how much a restart must apply again.
     /// The default is 512 MiB.
     pub snapshot_after_at_most: u64,
+    /// Whether the log may exceed that limit while the disk has room. It then grows by the size of the last snapshot, so
+    /// that a large state is not written again after little traffic. Such a log is called *long*.
+    pub allows_long_log: bool,
     /// The bytes of the log that are kept even if no follower is known to need them. A follower that was briefly away
     /// can then catch up without a snapshot. The default is 64 MiB.
     pub keep: u64,
@@ -78,6 +83,7 @@ impl Limits {
         Self {
             snapshot_after_at_least: bytes,
             snapshot_after_at_most: bytes.saturating_mul(8),
+            allows_long_log: false,
             keep: bytes,
             keep_for_followers: bytes.saturating_mul(4),
             interval: Duration::from_secs(1),
@@ -103,6 +109,10 @@ pub struct DiskReading {
     pub voters: (u64, u64),
     /// Milliseconds since the Unix epoch.
     pub wall: u64,
+    /// The free bytes of the disk, or 0 if they are unknown.
+    pub free: u64,
+    /// Whether a handover is near. Its lease leaves no time to apply a long log again.
+    pub needs_short_log: bool,
 }
 
 /// The result of [`step`].
@@ -132,9 +142,10 @@ fn is_snapshot_due(reading: &DiskReading, limits: &Limits) -> bool {
     } else {
         limits.snapshot_after_at_most
     };
-    let due = reading
-        .snapshot_bytes
-        .clamp(limits.snapshot_after_at_least.min(most), most);
+    let wanted = reading.snapshot_bytes.max(limits.snapshot_after_at_least);
+    let has_room = reading.free >= wanted.saturating_mul(SPARE_SNAPSHOTS);
+    let may_be_long = limits.allows_long_log && has_room && !reading.needs_short_log;
+    let due = if may_be_long { wanted } else { wanted.min(most) };
     let grown = bytes_after(&reading.log, reading.snapshot);
     let is_overdue = grown >= due.saturating_mul(2);
     reading.applied > reading.snapshot && grown >= due && (is_overdue || is_own_time_slot(reading))
@@ -188,6 +199,8 @@ pub struct OnDisk {
     pub log: u64,
     /// The bytes of the newest snapshot.
     pub snapshot: u64,
+    /// Whether the log has grown by more than [`Limits::snapshot_after_at_most`] since that snapshot.
+    pub is_log_long: bool,
 }
 
 /// The task that regularly checks the size of the log, and asks openraft for snapshots and purges.
@@ -201,6 +214,10 @@ pub struct Retention {
     pub limits: Limits,
     /// Publishes the sizes of the log and the snapshot after each check.
     pub on_disk: watch::Sender<OnDisk>,
+    /// The disk of the data folder.
+    pub disk: Disk,
+    /// Whether a handover is near.
+    pub needs_short_log: watch::Receiver<bool>,
 }
 
 impl Retention {
@@ -214,6 +231,7 @@ impl Retention {
             self.on_disk.send_replace(OnDisk {
                 log,
                 snapshot: reading.snapshot_bytes,
+                is_log_long: bytes_after(&reading.log, reading.snapshot) > self.limits.snapshot_after_at_most,
             });
             let decision = step(&reading, &self.limits);
             if carry_out(&raft, decision).await.is_err() {
@@ -247,6 +265,8 @@ impl Retention {
             followers: followers(&metrics),
             voters: place_among_voters(&metrics),
             wall: pando_protocol::human::now(),
+            free: self.disk.space().map_or(0, |space| space.free),
+            needs_short_log: *self.needs_short_log.borrow(),
         })
     }
 }
@@ -289,6 +309,7 @@ mod tests {
     const LIMITS: Limits = Limits {
         snapshot_after_at_least: 300,
         snapshot_after_at_most: 1_200,
+        allows_long_log: false,
         keep: 200,
         keep_for_followers: 400,
         interval: Duration::from_secs(1),
@@ -320,6 +341,8 @@ mod tests {
             followers: followers.to_vec(),
             voters: (3, 0),
             wall: 0,
+            free: u64::MAX,
+            needs_short_log: false,
         }
     }
 
@@ -378,6 +401,28 @@ mod tests {
             )
             .take_snapshot
         );
+    }
+
+    #[test]
+    fn a_long_log_needs_the_default_size_room_on_the_disk_and_no_handover() {
+        let takes = |files, allows_long_log, free, needs_short_log| {
+            let reading = DiskReading {
+                snapshot_bytes: 2_000,
+                free,
+                needs_short_log,
+                ..reading(files, None, &[])
+            };
+            let limits = Limits {
+                allows_long_log,
+                ..LIMITS
+            };
+            step(&reading, &limits).take_snapshot
+        };
+        assert!(!takes(19, true, 6_000, false));
+        assert!(takes(20, true, 6_000, false), "the log is as large as the snapshot");
+        assert!(takes(19, false, 6_000, false), "the user has set a size");
+        assert!(takes(19, true, 5_999, false), "the disk lacks room");
+        assert!(takes(19, true, 6_000, true), "a handover is near");
     }
 
     #[test]

@@ -258,6 +258,7 @@ async fn a_growing_log_triggers_a_snapshot_and_a_restart_finds_the_same_state() 
     let limits = Limits {
         snapshot_after_at_least: 8192,
         snapshot_after_at_most: 16384,
+        allows_long_log: false,
         keep: 4096,
         keep_for_followers: 65536,
         interval: Duration::from_millis(5),
@@ -267,6 +268,8 @@ async fn a_growing_log_triggers_a_snapshot_and_a_restart_finds_the_same_state() 
         snapshots: node.snapshots.clone(),
         limits,
         on_disk: watch::channel(OnDisk::default()).0,
+        disk: pando_node_host::disk::Disk::new(folder.path()),
+        needs_short_log: watch::channel(false).1,
     };
     let retaining = tokio::spawn(retention.run(node.raft.clone()));
     let write_much = async {
