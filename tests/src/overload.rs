@@ -1,11 +1,8 @@
 //! Generates every kind of load at once, with the command line.
-//! A test runs a small amount of it, and the benchmark the full amount.
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-
-use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 use crate::cluster::{Cluster, Options, SHIPPED_LOGS, said, sleepers};
 
@@ -37,8 +34,6 @@ pub struct Outcome {
     pub commands: Vec<Timed>,
     /// Messages that workers handled.
     pub messages: u64,
-    /// Snapshots that the voters wrote together.
-    pub snapshots: u64,
     /// Jobs that were started.
     pub starts: u64,
 }
@@ -48,21 +43,10 @@ pub struct Outcome {
 pub struct Timed {
     /// Its arguments.
     pub words: &'static [&'static str],
-    /// When the process was started.
-    pub began: Instant,
     /// From the start of the process to its end.
     pub took: Duration,
-    /// The part of that time in which the client, or the thread that times it, was ready to run but had no core.
-    pub starved: Duration,
     /// Whether it was answered. `Ok(false)` is a refusal as busy, and an error is anything else.
     pub answered: Result<bool, String>,
-}
-
-impl Timed {
-    /// The time without the waits for a core. It is a lower bound, because the cluster may have worked during these waits.
-    pub fn without_cpu_waits(&self) -> Duration {
-        self.took.saturating_sub(self.starved)
-    }
 }
 
 const READS: [&[&str]; 4] = [
@@ -135,12 +119,11 @@ impl Overload {
                 .any(|now| (&now.path, now.incarnation) == (&row.path, row.incarnation))
         });
         let lost: u64 = cluster.node_rows().await.iter().map(|node| node.losses).sum();
-        let (mut snapshots, mut messages) = (0.0, 0.0);
+        let mut messages = 0.0;
         for node in ["n1", "n2", "n3"] {
             let Ok(metrics) = cluster.get(node, "/metrics").await else {
                 continue;
             };
-            snapshots += metrics.sample("pando_snapshot_seconds_count").unwrap_or_default();
             messages = metrics
                 .sample("pando_mailbox_done_total{mailbox=\"/mail/bulk\"}")
                 .unwrap_or(messages);
@@ -150,7 +133,6 @@ impl Overload {
             elections: cluster.status().await.term - term,
             commands,
             messages: messages as u64,
-            snapshots: snapshots as u64,
             starts: after
                 .iter()
                 .filter_map(|row| row.incarnation)
@@ -189,29 +171,14 @@ fn timed(cluster: &Cluster, words: &'static [&str]) -> Timed {
         .stdout(Stdio::null())
         .stderr(Stdio::piped());
     let began = Instant::now();
-    let client = command.spawn().expect("pando runs");
-    let own_wait = wait_for_a_core("thread-self");
-    // The ended process stays in /proc until it is reaped.
-    waitid(
-        WaitId::Pid(Pid::from_child(&client)),
-        WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
-    )
-    .expect("pando ends");
-    let starved = wait_for_a_core("thread-self") - own_wait + wait_for_a_core(&client.id().to_string());
+    let output = command.output().expect("pando runs");
     let took = began.elapsed();
-    let output = client.wait_with_output().expect("pando has ended");
     let answered = match said(&output) {
         (Some(0), _) => Ok(true),
         (Some(3), text) if text.contains(" is busy: ") => Ok(false),
         (code, text) => Err(format!("pando {} ended with {code:?}: {text}", words.join(" "))),
     };
-    Timed {
-        words,
-        began,
-        took,
-        starved,
-        answered,
-    }
+    Timed { words, took, answered }
 }
 
 /// Fifty clients stand for fifty users. In one session they would share their processor time with the busy loops, and put less
@@ -221,18 +188,6 @@ fn in_own_session(command: &Command) -> Command {
     detached.arg(command.get_program()).args(command.get_args());
     detached.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
     detached
-}
-
-/// How long the main thread of a process in /proc has waited for a core. It is zero if the kernel does not count that.
-fn wait_for_a_core(process: &str) -> Duration {
-    let counters = std::fs::read_to_string(format!("/proc/{process}/schedstat")).unwrap_or_default();
-    Duration::from_nanos(
-        counters
-            .split_whitespace()
-            .nth(1)
-            .and_then(|nanos| nanos.parse().ok())
-            .unwrap_or_default(),
-    )
 }
 
 /// Sends messages of 100 bytes as fast as the cluster takes them, and begins again if the mailbox is full.

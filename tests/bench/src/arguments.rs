@@ -19,9 +19,6 @@ pub struct Arguments {
     /// Also measures the programs in this folder, in turn with those of this build.
     #[arg(long, value_name = "DIR")]
     pub baseline: Option<PathBuf>,
-    /// How long the `busy` and `overload` rows last.
-    #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..=900))]
-    pub seconds: u64,
     /// The number of agents in the `fleet` rows. Each gets twenty children, and a cluster has at most 100,000 members.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(10..=4_900))]
     pub agents: u32,

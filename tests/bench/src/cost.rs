@@ -52,6 +52,14 @@ pub fn pss_bytes(pid: u32) -> u64 {
     kilobytes.unwrap_or_default() * 1024
 }
 
+/// The bytes that a process has sent to its disks so far.
+pub fn written_bytes(pid: u32) -> u64 {
+    let counters = fs::read_to_string(format!("/proc/{pid}/io")).expect("the counters of a running process");
+    let line = counters.lines().find_map(|line| line.strip_prefix("write_bytes:"));
+    line.and_then(|line| line.trim().parse().ok())
+        .expect("the counter write_bytes")
+}
+
 /// CPU time of a process so far, with that of its threads that have ended. It is zero if the process is gone.
 #[expect(unsafe_code, reason = "rustix cannot read the clock of another process")]
 pub fn scheduled(pid: u32) -> Duration {

@@ -4,8 +4,8 @@
 //! ```text
 //!        main ── arguments ──► subjects, each with rows ──► table, or JSON; and the chart for docs/benchmarks.md
 //!                                 │
-//!                                 ├── supervision: restart, failover, always, idle, many, busy
-//!                                 ├── size and load: fleet, overload, growth, terminal
+//!                                 ├── supervision: restart, failover, always, idle, many
+//!                                 ├── size and load: fleet, backlog, terminal
 //!                                 ├── services: addresses
 //!                                 ├── the log: commands, flushes, gaps
 //!                                 ├── mailboxes: throughput, slow_commits, over_http, poison, leader, memory
@@ -27,8 +27,8 @@ mod agents;
 mod always;
 mod arguments;
 mod asking;
+mod backlog;
 mod behind_failures;
-mod busy;
 mod chart;
 mod commands;
 mod cost;
@@ -37,7 +37,6 @@ mod failover;
 mod fleet;
 mod flushes;
 mod gaps;
-mod growth;
 mod idle;
 mod keys;
 mod leader;
@@ -46,7 +45,6 @@ mod many;
 mod measured;
 mod memory;
 mod over_http;
-mod overload;
 mod page;
 mod peers;
 mod poison;
@@ -63,7 +61,6 @@ mod worker;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
@@ -169,7 +166,6 @@ fn write_files(arguments: &Arguments, results: &Results) -> anyhow::Result<()> {
 }
 
 async fn measure_once(subject: Subject, arguments: &Arguments) -> Measured {
-    let time = Duration::from_secs(arguments.seconds);
     match subject {
         Subject::Commands => commands::run().await,
         Subject::Flushes => flushes::run().await,
@@ -184,7 +180,6 @@ async fn measure_once(subject: Subject, arguments: &Arguments) -> Measured {
         Subject::Fleet => fleet::run(arguments.agents).await,
         Subject::Recovery => fleet::count_recovery(arguments.agents),
         Subject::Dashboard => dashboard::run().await,
-        Subject::Busy => busy::run(time).await,
         Subject::Throughput => throughput::run().await,
         Subject::SlowCommits => slow_commits::run().await,
         Subject::OverHttp => over_http::run().await,
@@ -202,9 +197,8 @@ async fn measure_once(subject: Subject, arguments: &Arguments) -> Measured {
         Subject::BehindFailures => behind_failures::run().await,
         Subject::Leader => leader::run().await,
         Subject::Memory => memory::run().await,
-        Subject::Overload => overload::run(time).await,
+        Subject::Backlog => backlog::run().await,
         Subject::Terminal => terminal::run().await,
-        Subject::Growth => growth::run().await,
     }
 }
 

@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_row_shows_the_measurement_the_peers_and_the_verdict() {
-        let mut results = Results::new(vec![Row::Both, Row::BusyLosses], 3);
+        let mut results = Results::new(vec![Row::Both, Row::Memory], 3);
         for (ours, theirs) in [(17_312.4, 9_400.0), (16_020.0, 9_300.0), (30_000.0, 9_500.0)] {
             for (who, value) in [(None, ours), (Some(Peer::Nats), theirs)] {
                 let mut measured = Measured::default();
@@ -115,14 +115,14 @@ mod tests {
             }
         }
         results.add(
-            Subject::Busy,
+            Subject::Memory,
             None,
             &Ok(Measured::fault("run 1 broke off: a | b".into())),
         );
-        let expected = "| `busy-losses` | both cores busy for 10 minutes: losses of nodes | no number |  \
-                        | none above 0: missed, run 1 broke off: a \\| b |\n\
-                        | `both` | both at once | 17,312/s (16,020 to 30,000) \
-                        | NATS 9,400/s (9,300 to 9,500) | at least 1.5 × NATS: met, 1.84 × NATS |\n";
+        let expected = "| `both` | both at once | 17,312/s (16,020 to 30,000) \
+                        | NATS 9,400/s (9,300 to 9,500) | at least 1.5 × NATS: met, 1.84 × NATS |\n\
+                        | `memory` | 1,000,000 messages wait: the largest voter after a snapshot | no number |  \
+                        | at most 300 MB: missed, run 1 broke off: a \\| b |\n";
         assert_eq!(table(&results), expected);
     }
 }

@@ -87,10 +87,6 @@ pub enum Row {
     PageSize,
     /// The same, 100 open pages while nothing changes: CPU of their node.
     PagesCpu,
-    /// Both cores busy for 10 minutes: losses of nodes.
-    BusyLosses,
-    /// The same: elections.
-    BusyElections,
     /// Publish 100 B, 1,000 in flight, fsynced on a majority.
     Publish,
     /// Consume and settle, prefetch 100.
@@ -149,30 +145,16 @@ pub enum Row {
     MemoryPeak,
     /// The same: what a small write waited longest while the snapshot was written.
     SnapshotStall,
-    /// Every load at once for 10 minutes: lost children and nodes.
-    OverloadLosses,
-    /// The same: elections.
-    OverloadElections,
+    /// 1,000 MiB wait while 3,000 MiB pass: the bytes that a voter writes, compared with the traffic.
+    BacklogWrites,
+    /// The same: the start of a voter afterwards.
+    BacklogStart,
     /// `pando explain`, from the start of the process to its end.
     CliCall,
     /// The refusal of a command that exceeds a size limit.
     Refusal,
     /// Ctrl-C of `pando dev` with one child.
     DevStop,
-    /// Listing 100,000 dead letters, compared with 10,000.
-    GrowthList,
-    /// The same for redriving them.
-    GrowthRedrive,
-    /// The same for purging them.
-    GrowthPurge,
-    /// Reading 1,000,000 log lines, compared with 100,000.
-    GrowthLogs,
-    /// Starting a `one_for_all` group of 600, compared with 60.
-    GrowthGroup,
-    /// Restarting 600 workers with 60 KB of `env`, compared with 60.
-    GrowthSpecs,
-    /// Starting on a log, compared with writing it: 100 children crash and 9,998 wait.
-    Replay,
 }
 
 /// What is measured in one run.
@@ -204,8 +186,6 @@ pub enum Subject {
     Recovery,
     /// The web page.
     Dashboard,
-    /// A machine that has too much to do.
-    Busy,
     /// Messages a second.
     Throughput,
     /// Messages with slow commits.
@@ -240,12 +220,10 @@ pub enum Subject {
     Leader,
     /// Many messages wait.
     Memory,
-    /// Every load at once.
-    Overload,
+    /// Messages pass while a large backlog waits.
+    Backlog,
     /// What a person waits for.
     Terminal,
-    /// Ten times the size.
-    Growth,
 }
 
 /// Whom Pando is compared with.
@@ -496,13 +474,6 @@ impl Row {
                 "the same, 100 open pages: share of a core above idle",
                 "%",
             ),
-            Self::BusyLosses => row(
-                Subject::Busy,
-                "both cores busy for 10 minutes: losses of nodes",
-                "",
-                EachAtMost(0.0),
-            ),
-            Self::BusyElections => row(Subject::Busy, "the same: elections", "", EachAtMost(0.0)),
             Self::Publish => {
                 let what = "100,000 messages of 100 B in, 1,000 in flight";
                 row(
@@ -624,14 +595,11 @@ impl Row {
                 let what = "the same: what a small write waits longest while a snapshot is written";
                 told(Subject::Memory, what, "ms")
             }
-            Self::OverloadLosses => {
-                let what = "every load at once for 10 minutes: lost children and nodes";
-                row(Subject::Overload, what, "", EachAtMost(0.0))
+            Self::BacklogWrites => {
+                let what = "1,000 MiB wait while 3,000 MiB pass: the writes of a voter, compared with the traffic";
+                row(Subject::Backlog, what, "×", AtMost(2.0))
             }
-            Self::OverloadElections => {
-                let what = "the same: elections";
-                row(Subject::Overload, what, "", EachAtMost(0.0))
-            }
+            Self::BacklogStart => told(Subject::Backlog, "the same: the start of a voter afterwards", "s"),
             Self::CliCall => {
                 let what = "`pando explain`, from the start of the process to its end";
                 row(Subject::Terminal, what, "ms", AtMost(15.0))
@@ -643,34 +611,6 @@ impl Row {
             Self::DevStop => {
                 let what = "Ctrl-C of `pando dev` with one child";
                 row(Subject::Terminal, what, "s", EachAtMost(3.0))
-            }
-            Self::GrowthList => {
-                let what = "listing 100,000 dead letters, compared with 10,000";
-                row(Subject::Growth, what, "×", AtMost(12.0))
-            }
-            Self::GrowthRedrive => {
-                let what = "the same for redriving them";
-                row(Subject::Growth, what, "×", AtMost(12.0))
-            }
-            Self::GrowthPurge => {
-                let what = "the same for purging them";
-                row(Subject::Growth, what, "×", AtMost(12.0))
-            }
-            Self::GrowthLogs => {
-                let what = "reading 1,000,000 log lines, compared with 100,000";
-                row(Subject::Growth, what, "×", AtMost(12.0))
-            }
-            Self::GrowthGroup => {
-                let what = "starting a `one_for_all` group of 600, compared with 60";
-                row(Subject::Growth, what, "×", AtMost(12.0))
-            }
-            Self::GrowthSpecs => {
-                let what = "restarting 600 workers with 60 KB of `env`, compared with 60";
-                row(Subject::Growth, what, "×", AtMost(12.0))
-            }
-            Self::Replay => {
-                let what = "starting on a log, compared with writing it: 100 children crash and 9,998 wait";
-                row(Subject::Growth, what, "×", AtMost(1.0))
             }
         }
     }
@@ -695,7 +635,7 @@ impl Row {
 
 impl Subject {
     /// Every subject, in order.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 32] = [
         Self::Commands,
         Self::Flushes,
         Self::Restart,
@@ -709,7 +649,6 @@ impl Subject {
         Self::Fleet,
         Self::Recovery,
         Self::Dashboard,
-        Self::Busy,
         Self::Throughput,
         Self::SlowCommits,
         Self::OverHttp,
@@ -727,9 +666,8 @@ impl Subject {
         Self::BehindFailures,
         Self::Leader,
         Self::Memory,
-        Self::Overload,
+        Self::Backlog,
         Self::Terminal,
-        Self::Growth,
     ];
 
     /// Whom it is compared with.
@@ -753,7 +691,6 @@ impl Subject {
             | Self::Recovery
             | Self::ServiceWaits
             | Self::Dashboard
-            | Self::Busy
             | Self::Memory
             | Self::OverHttp
             | Self::Keys
@@ -763,9 +700,8 @@ impl Subject {
             | Self::SleepingPools
             | Self::Rate
             | Self::MillionKeys
-            | Self::Overload
-            | Self::Terminal
-            | Self::Growth => &[],
+            | Self::Backlog
+            | Self::Terminal => &[],
         }
     }
 

@@ -2,14 +2,13 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::growth::timed;
 use super::measured::Measured;
 use super::rows::Row;
-use pando_tests::cluster::{send, sleepers};
+use pando_tests::cluster::{Cluster, send, sleepers};
 use pando_tests::{limits, programs};
 
 const CALLS: usize = 50;
@@ -58,4 +57,21 @@ pub async fn run() -> Measured {
         );
     }
     measured
+}
+
+/// How long a command of the command line takes. It must succeed.
+fn timed(cluster: &Cluster, words: &[&str]) -> Duration {
+    let began = Instant::now();
+    let output = cluster
+        .cli_command(words)
+        .stdout(Stdio::null())
+        .output()
+        .expect("pando runs");
+    assert!(
+        output.status.success(),
+        "pando {}: {}",
+        words.join(" "),
+        String::from_utf8_lossy(&output.stderr)
+    );
+    began.elapsed()
 }
