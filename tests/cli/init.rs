@@ -214,7 +214,7 @@ async fn a_check_that_never_reaches_the_pages_is_named_until_its_headers_refuse_
     // A slow node may miss the question about the status, so each step applies until the warning fits.
     let applies_with = async |warning: &str| {
         let apply = async || project.apply(&cluster).with_code(0).stderr;
-        let fits = |said: &String| said.contains(warning) && said.contains("warning") != warning.is_empty();
+        let fits = |said: &String| said.contains(warning) && said.contains("the readiness check") != warning.is_empty();
         wait_until(warning, SOON, apply, fits).await
     };
     let said = applies_with("/my-shop/web passes with HTTP 400").await;
