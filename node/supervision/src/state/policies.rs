@@ -101,7 +101,7 @@ impl Cluster {
             Body::Process(process) if process.spec.job.is_some() && self.is_excused(path) => true,
             _ if is_finished(member) => has_succeeded(member),
             Body::Process(process) if process.spec.job.is_some() => false,
-            Body::Process(_) => self.healthy_run(path).is_some() || (self.is_asleep(path) && !self.awaits_trial(path)),
+            Body::Process(_) => self.healthy_run(path).is_some() || self.sleeps_with_tried_version(path),
             Body::Supervisor(supervisor) if !supervisor.is_up() => false,
             Body::Supervisor(_) if member.is_template() && !self.index.links.on_every_node.contains(path) => true,
             Body::Supervisor(supervisor) => {

@@ -51,6 +51,11 @@ impl Cluster {
             && !entries_within(self.rollouts.processes(), mailbox).any(is_outdated)
     }
 
+    /// Whether a worker is asleep, and it or another worker of its mailbox has been ready with its version.
+    pub(crate) fn sleeps_with_tried_version(&self, worker: &Path) -> bool {
+        self.is_asleep(worker) && !self.mailbox_of(worker).is_some_and(|at| self.awaits_trial(&at))
+    }
+
     /// Whether a worker was woken a short while ago, has a node, and is not ready for messages yet.
     pub(crate) fn is_waking(&self, worker: &Path) -> bool {
         self.member(worker).is_some_and(Member::was_woken)

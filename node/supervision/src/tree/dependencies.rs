@@ -23,6 +23,7 @@ use crate::state::cluster::{Cluster, ProcessPhase, Run, Stage};
 use crate::state::dependency_waits::{DependencyStage, DependencyWait};
 use crate::state::policies::last_class;
 use crate::state::steps::{CHILD, NEXT_STEP};
+use crate::state::subtree::entries_within;
 use crate::state::subtree::upwards;
 use crate::state::transition::Transition;
 use crate::versions::{AUTOMATIC_FOLLOW_UPS, REPLACE_HUNG_CANARY};
@@ -55,6 +56,14 @@ pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BT
         dispatcher
             .to_advance
             .extend(related.filter(|at| cluster.dependency_waits.by_dependency().contains_key(at)));
+        // The trial of one worker also makes the sleepers beside it available.
+        let waits = cluster.dependency_waits.by_dependency();
+        if !waits.is_empty()
+            && let Some(mailbox) = cluster.sleeping_mailbox_of(path)
+        {
+            let awaited = entries_within(waits, &mailbox).map(|(worker, _)| worker.clone());
+            dispatcher.to_advance.extend(awaited);
+        }
         // A child may test a dependency that it no longer names, for example after a new spec.
         if cluster.follows(AUTOMATIC_FOLLOW_UPS) {
             dispatcher
