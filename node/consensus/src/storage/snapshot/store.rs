@@ -1,7 +1,7 @@
 //! Stores the current snapshot, and the temporary files of snapshots that are being written or received.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -134,7 +134,7 @@ impl SnapshotStore {
         let Some(bytes) = taken.map_err(StorageError::io("move the deleted", &deleted.path()))? else {
             return Ok(());
         };
-        write_with_patience(&mut *receiver.unfinished, &bytes, patience)
+        store_with_patience(&mut receiver.unfinished.file, &bytes, patience, |file| file.sync_data())
             .map_err(StorageError::io("write", &receiver.unfinished.path))?;
         self.adopt(&receiver.finish()?)
     }
@@ -329,21 +329,38 @@ impl Drop for Unfinished {
     }
 }
 
-/// Writes all bytes. It pauses and goes on if the disk lacks room, until the pauses add up to `patience`.
-pub(super) fn write_with_patience(file: &mut impl Write, mut bytes: &[u8], mut patience: Duration) -> io::Result<()> {
-    while !bytes.is_empty() {
-        match file.write(bytes) {
-            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(written) => bytes = &bytes[written..],
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if room::is_lacking(&error) && patience >= room::RETRY_EVERY => {
-                std::thread::sleep(room::RETRY_EVERY);
-                patience -= room::RETRY_EVERY;
+/// Writes and syncs all bytes. It pauses and goes on if the disk lacks room, until the pauses add up to `patience`.
+pub(super) fn store_with_patience<F: Write + Seek>(
+    file: &mut F,
+    bytes: &[u8],
+    mut patience: Duration,
+    sync: impl Fn(&mut F) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut rest = bytes;
+    loop {
+        let error = if rest.is_empty() {
+            let Err(error) = sync(file) else { return Ok(()) };
+            // The kernel forgets the pages of a failed sync, so only a new write can store them.
+            file.rewind()?;
+            rest = bytes;
+            error
+        } else {
+            match file.write(rest) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => {
+                    rest = &rest[written..];
+                    continue;
+                }
+                Err(error) => error,
             }
-            Err(error) => return Err(error),
+        };
+        if room::is_lacking(&error) && patience >= room::RETRY_EVERY {
+            std::thread::sleep(room::RETRY_EVERY);
+            patience -= room::RETRY_EVERY;
+        } else if error.kind() != io::ErrorKind::Interrupted {
+            return Err(error);
         }
     }
-    Ok(())
 }
 
 fn remove_unfinished(folder: &Path) -> Result<(), StorageError> {

@@ -239,28 +239,38 @@ fn a_snapshot_of_a_newer_format_is_refused_with_a_reason_and_its_folder_is_left_
 
 #[test]
 fn a_snapshot_write_is_retried_on_a_full_disk_until_its_time_limit() {
-    /// Takes one byte at a time, and is full once after the first one.
+    /// Takes one byte at a time. It is full once after the first byte, and once at a sync, which loses all bytes.
     #[derive(Default)]
     struct Disk {
-        bytes: Vec<u8>,
-        was_full: bool,
+        file: io::Cursor<Vec<u8>>,
+        has_refused_write: bool,
+        has_refused_sync: bool,
     }
     impl io::Write for Disk {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            if self.bytes.len() == 1 && !self.was_full {
-                self.was_full = true;
+            if self.file.position() == 1 && !self.has_refused_write {
+                self.has_refused_write = true;
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            self.bytes.push(bytes[0]);
-            Ok(1)
+            self.file.write(&bytes[..1])
         }
         fn flush(&mut self) -> io::Result<()> {
-            Ok(())
+            if self.has_refused_sync {
+                return Ok(());
+            }
+            self.has_refused_sync = true;
+            self.file.get_mut().fill(0);
+            Err(io::ErrorKind::StorageFull.into())
+        }
+    }
+    impl io::Seek for Disk {
+        fn seek(&mut self, to: io::SeekFrom) -> io::Result<u64> {
+            self.file.seek(to)
         }
     }
     let mut disk = Disk::default();
-    store::write_with_patience(&mut disk, b"state", Duration::from_secs(1)).unwrap();
-    assert_eq!(disk.bytes, b"state");
-    let refused = store::write_with_patience(&mut Disk::default(), b"state", Duration::ZERO);
+    store::store_with_patience(&mut disk, b"state", Duration::from_secs(5), io::Write::flush).unwrap();
+    assert_eq!(disk.file.get_ref(), b"state");
+    let refused = store::store_with_patience(&mut Disk::default(), b"state", Duration::ZERO, io::Write::flush);
     assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::StorageFull);
 }
