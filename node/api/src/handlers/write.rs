@@ -75,6 +75,9 @@ impl Api {
             Some(control)
                 if control.leads()
                     && writes.iter().all(|write| versions::is_plain(control, &write.change))
+                    && writes
+                        .iter()
+                        .all(|write| self.ensure_no_survivors(&write.change).is_ok())
                     && control.prove(Proof::RecentHeartbeat).await =>
             {
                 self.write_at_once(control, writes).await
@@ -115,8 +118,23 @@ impl Api {
         answers
     }
 
+    /// The rules let an operator end the earlier runs of the only voter. Only that node knows whether it still has them.
+    fn ensure_no_survivors(&self, change: &Change) -> Result<(), Rejection> {
+        let is_own = matches!(change.operation(), Operation::RemoveNode { node, is_dead: true } if *node == self.own);
+        if is_own && self.children.presence().has_survivors {
+            return Err(Rejection::WrongNodeState {
+                node: self.own.clone(),
+                why: "still runs its children, and is taking them back: wait, and look at `pando status` again".into(),
+            });
+        }
+        Ok(())
+    }
+
     /// Applies a write as the leader.
     pub(crate) async fn write_here(&self, control: &Control, write: Write) -> LeaderOutcome {
+        if let Err(refusal) = self.ensure_no_survivors(&write.change) {
+            return LeaderOutcome::Answered(Err(refusal));
+        }
         let outcome = unless_log_stalls(control, control.propose(Command::Write(write))).await;
         match answer_to(outcome.unwrap_or(Err(NotProposed::Unknown))) {
             Ok(answer) => LeaderOutcome::Answered(answer),

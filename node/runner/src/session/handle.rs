@@ -28,6 +28,8 @@ pub struct Presence {
     pub lease: Option<Duration>,
     /// The number of leases that this process has lost, by reason.
     pub losses: LeaseLosses,
+    /// Whether children of an earlier session run here, and the cluster does not list them under a new one yet.
+    pub has_survivors: bool,
 }
 
 /// A handle to the runner.
@@ -103,6 +105,10 @@ impl<P: Processes> Runner<P> {
             lease_age: lease.map(Lease::recent_peak_age),
             lease: lease.map(Lease::length),
             losses: self.losses.clone(),
+            has_survivors: match &self.state {
+                SessionState::Held(session) => session.adoption.is_some(),
+                SessionState::Asking(_) => children > 0,
+            },
         });
     }
 

@@ -151,6 +151,7 @@ struct World {
     guard: Arc<Mutex<Guard>>,
     stop: CancellationToken,
     running: Option<tokio::task::JoinHandle<Result<(), RunnerError>>>,
+    handle: RunnerHandle,
     /// Whether beats are answered.
     answers: bool,
     folder: TempDir,
@@ -194,7 +195,7 @@ fn simulate_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut 
             lease: LEASE,
             may_grow: true,
         };
-        let (runner, _handle) = Runner::new(facts, pace, voters, processes, record, another);
+        let (runner, handle) = Runner::new(facts, pace, voters, processes, record, another);
         let stop = CancellationToken::new();
         let feeds = Feeds {
             voter_events,
@@ -213,6 +214,7 @@ fn simulate_with_beat(beat: Duration, guard: Guard, test: impl AsyncFnOnce(&mut 
             guard,
             stop,
             running,
+            handle,
             answers,
             folder,
         })

@@ -47,6 +47,7 @@ fn the_next_session_adopts_a_surviving_run_once_the_other_runs_are_gone() {
         world.happens(started(1)).await;
         world.answers = true;
         world.pass(LINGER_LIMIT).await;
+        assert!(world.handle.presence().has_survivors);
         let request = world.grant(SECOND).await;
         assert_eq!(request.proven_over, [], "what is kept is not over");
         assert_eq!(world.pass(BEAT * 2).await, [], "run 2 may be there still");
@@ -73,8 +74,10 @@ fn the_next_session_adopts_a_surviving_run_once_the_other_runs_are_gone() {
         world.desire(SECOND, 8, vec![], vec![]).await;
         world.pass(BEAT / 2).await;
         world.desire(SECOND, 9, vec![surviving(1)], vec![]).await;
+        assert!(world.handle.presence().has_survivors);
         world.applied(SECOND, 2).await;
         assert_eq!(world.pass(LEASE).await, []);
+        assert!(!world.handle.presence().has_survivors);
         assert_eq!(world.orders(), []);
         world.desire(SECOND, 10, vec![], vec![1]).await;
         world.pass(BEAT).await;
