@@ -103,7 +103,12 @@ impl FileWatch {
     pub fn ensure_intact(&self, limit: Duration) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let check = tokio::spawn(self.clone().check_now());
-            _ = timeout(limit, check).await;
+            if timeout(limit, check).await.is_err() {
+                tracing::warn!(
+                    ?limit,
+                    "this voter has not read all its files in time, so it may not know of damage in them"
+                );
+            }
             if self.troubles.has_found(TroubleKind::VoterDamaged) {
                 return Err(
                     "a file of its Raft state is damaged and not repaired yet: see `pando status`, and try again"
