@@ -4,6 +4,7 @@ mod failure;
 mod flags;
 mod suspects;
 pub mod unchecked;
+mod unrestarted;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -304,6 +304,7 @@ fn messages_between_nodes(golden: &mut Golden) {
         reloads: Some(8),
         usage,
         ready_status: None,
+        awaits_files: false,
     };
     let answers = [
         PeerAnswer::Led(Err(Rejection::Unknown)),

@@ -235,6 +235,49 @@ async fn a_check_that_never_reaches_the_pages_is_named_until_its_headers_refuse_
 }
 
 #[tokio::test]
+async fn an_apply_fails_if_the_running_version_does_not_pass_its_new_check() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
+    let broken = STRICT_SERVER.replace("200 Page", "500 Broken");
+    let project = Project::with(&[("app.py", &broken), ("manage.py", "import django")]);
+    let line = format!("init --port {} -- python3 app.py", free_socket().port());
+    project.pando(&line).with_code(0);
+    project.edit_spec("healthy_for = \"5s\"", "healthy_for = '0s'");
+    let cluster = one_node().await;
+    project.apply(&cluster).with_code(0);
+
+    project.edit_spec("# ready.headers", "ready.headers");
+    project.edit_spec("www.example.com", "blog.test");
+    let ran = project.apply(&cluster).with_code(1);
+    assert!(ran.stderr.contains("now fails with HTTP 500"), "{ran:?}");
+    assert!(
+        ran.stderr.contains("new readiness check fails for /my-shop/web"),
+        "{ran:?}"
+    );
+}
+
+#[tokio::test]
+async fn an_apply_waits_until_the_node_has_installed_the_files_that_are_reloaded() {
+    let spec = "name = 't'\n[[children]]\nid = 'c'\ncommand = ['sleep', '600']\nreload_signal = 'SIGCONT'\n\
+                files = [{ from = 'settings', reload = true }]\n";
+    let project = Project::with(&[("pando.toml", spec), ("settings", "1")]);
+    let cluster = one_node().await;
+    project.apply(&cluster).with_code(0);
+    let installed = PathBuf::from(format!("/proc/{}/cwd/settings", cluster.row("/t/c").await.pid.unwrap()));
+
+    project.write("settings", "2");
+    project.apply(&cluster).with_code(0);
+    assert_eq!(fs::read_to_string(&installed).unwrap(), "2");
+
+    fs::remove_file(&installed).unwrap();
+    fs::create_dir_all(installed.join("in-the-way")).unwrap();
+    project.write("settings", "3");
+    let ran = project.on(&cluster, "apply --wait --timeout 5s").with_code(1);
+    assert!(ran.stderr.contains("new files are not installed for /t/c"), "{ran:?}");
+}
+
+#[tokio::test]
 async fn a_failed_deploy_names_the_cure_that_the_spec_still_lacks() {
     let project = Project::with(&[("Procfile", "seed: sh seed.sh"), ("seed.sh", "")]);
     let ran = project.pando("init").with_code(0);

@@ -22,6 +22,7 @@ pub fn compare(golden: &mut Golden) {
         healthy_for: Duration::from_secs(10),
     };
     golden.bytes("CheckFields", &[line(1150, |of: LiveRun| of.ready_status, Some(400))]);
+    golden.bytes("ReloadFields", &[line(1151, |of: LiveRun| of.awaits_files, true)]);
     let mut node = NodeConfinement::default();
     node.problem = Some("why".into());
     node.exposed = Some("what".into());

@@ -8,7 +8,7 @@ use pando_protocol::message::{Change, Changed, DifferenceKind};
 use pando_protocol::spec::TreeSpec;
 use tokio::time::Instant;
 
-use super::{FailedWait, WaitLimit, unchecked};
+use super::{FailedWait, WaitLimit, unchecked, unrestarted};
 use crate::connection::{Connection, LONGEST_CALL};
 use crate::exit::Failure;
 use crate::{human, output, stderr};
@@ -96,7 +96,14 @@ impl ChangeWait<'_> {
         )
         .await;
         let settled = self.failed(&root, changed).of_spec(fingerprint).explain(waited).await?;
-        unchecked::note(self.connection, spec, &root, &settled).await;
+        let since = if self.limit.0.is_some() {
+            self.begun
+        } else {
+            Instant::now()
+        };
+        unrestarted::await_files(self.connection, &root, changed, since, self.limit.time()).await?;
+        let failing = unchecked::note(self.connection, spec, &root, &settled).await;
+        unrestarted::ensure_new_checks_pass(changed, failing)?;
         output::emit(&super::describe_whole(self.connection, &root, &settled).await)
     }
 

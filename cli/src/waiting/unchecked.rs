@@ -27,26 +27,26 @@ pub async fn look_up(connection: &Connection, path: &Path, settled: &Settled) {
 }
 
 /// Names the children at and below `path` that have no readiness check or one that proves little, and the services that
-/// a node cannot serve.
-pub async fn note(connection: &Connection, spec: &TreeSpec, path: &Path, settled: &Settled) {
+/// a node cannot serve. Returns the children whose HTTP check has failed last.
+pub async fn note(connection: &Connection, spec: &TreeSpec, path: &Path, settled: &Settled) -> Vec<Path> {
     note_unserved(connection, spec, path).await;
     if settled.ready == 0 {
-        return;
+        return Vec::new();
     }
     let awaited = awaited_children(spec, path);
-    note_statuses(connection, &awaited, path).await;
+    let failing = note_statuses(connection, &awaited, path).await;
     // A job proves itself by its exit code, and a worker says when it is ready.
     let unchecked = awaited
         .into_iter()
         .filter(|(_, process)| process.ready == Ready::Started && process.job.is_none() && process.mailbox.is_none());
     let children = Vec::from_iter(unchecked.map(|(at, _)| at));
-    if children.is_empty() {
-        return;
+    if !children.is_empty() {
+        stderr::eprint_message(format_args!(
+            "pando: no readiness check for {}: without the key `ready`, a child counts as ready once it has started",
+            output::first_paths(&children)
+        ));
     }
-    stderr::eprint_message(format_args!(
-        "pando: no readiness check for {}: without the key `ready`, a child counts as ready once it has started",
-        output::first_paths(&children)
-    ));
+    failing
 }
 
 async fn note_unserved(connection: &Connection, spec: &TreeSpec, path: &Path) {
@@ -71,13 +71,13 @@ async fn note_unserved(connection: &Connection, spec: &TreeSpec, path: &Path) {
 }
 
 /// Warns of each HTTP check whose last answer was no success. A framework may give such an answer before it runs any
-/// code of the application.
-async fn note_statuses(connection: &Connection, awaited: &[(Path, &ProcessSpec)], path: &Path) {
+/// code of the application. Returns the children whose check does not accept that answer.
+async fn note_statuses(connection: &Connection, awaited: &[(Path, &ProcessSpec)], path: &Path) -> Vec<Path> {
     let has_http_check =
         |process: &ProcessSpec| matches!(&process.ready, Ready::Network { check, .. } if check.path.is_some());
     let checked = Vec::from_iter(awaited.iter().filter(|(_, process)| has_http_check(process)));
     if checked.is_empty() {
-        return;
+        return Vec::new();
     }
     let mut statuses = BTreeMap::new();
     for tries in 1..=STATUS_TRIES {
@@ -99,23 +99,36 @@ async fn note_statuses(connection: &Connection, awaited: &[(Path, &ProcessSpec)]
         }
         tokio::time::sleep(STATUS_PAUSE).await;
     }
+    let mut failing = Vec::new();
     for (at, process) in checked {
-        if let Some(warning) = statuses.get(at).and_then(|status| status_warning(process, *status)) {
+        let Some(status) = statuses.get(at).copied() else {
+            continue;
+        };
+        if let Some(warning) = status_warning(process, status) {
             stderr::eprint_message(format_args!("pando: warning: the readiness check of {at} {warning}"));
         }
+        if !passes(process, status) {
+            failing.push(at.clone());
+        }
+    }
+    failing
+}
+
+fn passes(process: &ProcessSpec, status: u16) -> bool {
+    match status {
+        200..400 => true,
+        400..500 => process.checks().ready.accept_4xx,
+        _ => false,
     }
 }
 
 /// Completes a sentence about the readiness check of this process, unless its status proves that the process works.
 fn status_warning(process: &ProcessSpec, status: u16) -> Option<String> {
     let options = &process.checks().ready;
-    let passes = match status {
-        200..300 => return None,
-        300..400 => true,
-        400..500 => options.accept_4xx,
-        _ => false,
-    };
-    if !passes {
+    if (200..300).contains(&status) {
+        return None;
+    }
+    if !passes(process, status) {
         return Some(format!(
             "now fails with HTTP {status}, although the child got ready before: correct the program or the check"
         ));

@@ -28,6 +28,9 @@ pub struct LiveRun {
     /// The number of sleeping workers at and below the member. Such a row has this record even without a run.
     #[serde(default, with = "added::AsleepWorkers")]
     pub asleep: u32,
+    /// Whether the node has yet to install new files with `reload = true`. Only a query that asks for `usage` gets it.
+    #[serde(default, with = "added::AwaitsFiles")]
+    pub awaits_files: bool,
 }
 
 impl LiveRun {

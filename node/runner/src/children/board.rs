@@ -1,6 +1,7 @@
 //! Shares the status and the resource usage of the runs with the rest of the node.
 //! Readers need not send a request to the thread that renews the lease and manages the runs.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use imbl::OrdMap;
@@ -47,6 +48,7 @@ pub(super) struct ShownRun {
     pub notices: NoticeWatch,
     pub meter: UsageMeter,
     pub ready_status: ReadyStatus,
+    pub awaits_files: AtomicBool,
 }
 
 impl RunBoard {
@@ -73,6 +75,7 @@ impl RunBoard {
                     LiveRun {
                         usage,
                         ready_status: run.ready_status.get().filter(|_| with_usage),
+                        awaits_files: with_usage && run.awaits_files.load(Ordering::Relaxed),
                         ..run.notices.shown()
                     },
                 )
@@ -100,6 +103,13 @@ impl RunBoard {
         ["SigCgt:", "SigBlk:"]
             .into_iter()
             .all(|key| mask(key).is_some_and(|mask| mask & (1 << (signal.0 - 1)) == 0))
+    }
+
+    /// Shows whether a run still lacks the new content of its files.
+    pub(super) fn set_awaits_files(&self, incarnation: Incarnation, awaits: bool) {
+        if let Some(run) = self.runs().get(&incarnation) {
+            run.awaits_files.store(awaits, Ordering::Relaxed);
+        }
     }
 
     /// Adds a run to the list until the returned value is dropped.

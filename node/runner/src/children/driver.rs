@@ -101,7 +101,7 @@ impl ChildDriver {
             renewals,
             events,
             reports,
-            reloads: Reloads::new(options.files.clone()),
+            reloads: Reloads::new(options.files.clone(), options.board.clone()),
             preparing: PreparingRuns::new(
                 options.files,
                 sockets,

@@ -9,6 +9,7 @@ use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::spec::ProcessSpec;
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::board::RunBoard;
 use crate::files::NodeFiles;
 use crate::own_folder;
 
@@ -18,15 +19,17 @@ const PAUSE: Duration = Duration::from_secs(5);
 /// The runs whose new files are being installed.
 pub struct Reloads {
     files: NodeFiles,
+    board: RunBoard,
     in_progress: BTreeMap<Incarnation, AbortHandle>,
     tasks: JoinSet<(Incarnation, bool)>,
     adoptions: JoinSet<()>,
 }
 
 impl Reloads {
-    pub fn new(files: NodeFiles) -> Self {
+    pub fn new(files: NodeFiles, board: RunBoard) -> Self {
         Self {
             files,
+            board,
             in_progress: BTreeMap::new(),
             tasks: JoinSet::new(),
             adoptions: JoinSet::new(),
@@ -48,6 +51,7 @@ impl Reloads {
             (run, false)
         };
         self.cancel(run);
+        self.board.set_awaits_files(run, true);
         self.in_progress
             .insert(run, self.tasks.spawn_on(install, &Pool::Work.handle()));
     }
@@ -84,6 +88,7 @@ impl Reloads {
                 && self.in_progress.get(&run).is_some_and(|newest| newest.id() == task)
             {
                 self.in_progress.remove(&run);
+                self.board.set_awaits_files(run, !has_files);
                 return Some((run, has_files));
             }
         }

@@ -284,6 +284,7 @@ impl LocalRun {
             notices: self.notices.clone(),
             meter: UsageMeter::new(self.setup.cgroup(), reaper, run.spec().resource_limits()),
             ready_status: self.checks.ready_status(),
+            awaits_files: false.into(),
         };
         self.shown = Some(board.show(run.incarnation(), shown));
     }

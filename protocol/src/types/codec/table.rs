@@ -299,6 +299,7 @@ fields! {
 
     // Health checks: 1150 to 1159.
     1150 ReadyStatus: Detail since 10, "the HTTP status of a readiness check";
+    1151 AwaitsFiles: Detail since 10, "whether a run still lacks its new files";
 
     // The node socket: 1140 to 1149.
     1140 PaddedListener: Detail since 10, "the second listener of a node socket with a short name";
