@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pando_protocol::ids::Path;
-use pando_protocol::message::{Difference, Freshness};
+use pando_protocol::message::{Difference, DifferenceKind, Freshness};
 use pando_protocol::safe_text::one_line;
 use pando_protocol::spec::{CHANGED_HOME, Confine, Enforcement, Pool, ProcessSpec, TreeSpec, Work};
 use pando_protocol::view::NodeRow;
@@ -37,6 +37,7 @@ pub async fn warn(connection: &Connection, spec: &TreeSpec, differences: &[Diffe
     let mut warnings = about_nodes(&children, &nodes);
     warnings.extend(about_placement(&children, &nodes));
     warnings.extend(about_homes(&children, differences, &nodes));
+    warnings.extend(about_staying(&children, differences));
     for warning in warnings {
         stderr::eprint_message(format_args!("pando: warning: {}", one_line(&warning)));
     }
@@ -160,6 +161,26 @@ fn about_homes(children: &[Child<'_>], differences: &[Difference], nodes: &[Node
     both.filter(|(paths, _)| !paths.is_empty())
         .map(|(paths, what)| format!("the HOME of {} {what}", listed(paths)))
         .collect()
+}
+
+/// Names the children with `place.stay` that restart to become confined. Such a child has no second copy.
+fn about_staying(children: &[Child<'_>], differences: &[Difference]) -> Option<String> {
+    let restarts = |path: &Path| {
+        let is_own = |one: &&Difference| one.what == DifferenceKind::Restarted && one.path.is_within(path);
+        differences.iter().filter(is_own).any(|one| has_key(one, "confine"))
+    };
+    let mut staying = Vec::new();
+    for (path, spec) in children {
+        if spec.place.stay && spec.confine != Confine::Never && restarts(path) {
+            staying.push(path.as_str());
+        }
+    }
+    (!staying.is_empty()).then(|| {
+        format!(
+            "confinement needs a restart of {}: to postpone that for a database, set confine = false for it",
+            listed(staying)
+        )
+    })
 }
 
 fn has_key(difference: &Difference, key: &str) -> bool {

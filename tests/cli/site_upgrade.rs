@@ -8,7 +8,7 @@ use pando_protocol::client::Client;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Change, Found, Query};
 use pando_supervision::RULES;
-use pando_tests::cluster::{Cluster, Options, SOON, free_socket, path};
+use pando_tests::cluster::{Cluster, Options, SOON, free_socket, path, said};
 use pando_tests::wait::wait_until;
 use pando_tests::{needs, programs};
 use tokio_util::sync::CancellationToken;
@@ -86,7 +86,18 @@ async fn upgrade_site(release: &str, edition: u32) {
     wait_until("the new rules", SOON, rules, |rules| *rules == Some(RULES)).await;
     assert_eq!(cluster.row("/site/db").await.pid, before.pid);
 
-    std::fs::write(cluster.folder().join("site.toml"), site(release, edition + 1, database)).unwrap();
+    let next = site(release, edition + 1, database);
+    let file = cluster.folder().join("site.toml");
+    if edition + 1 == 4 {
+        std::fs::write(&file, &next).unwrap();
+        let (_, diff) = said(&cluster.cli(&["diff", "site.toml"]));
+        assert!(diff.contains("needs a restart of /site/db: to postpone"), "{diff}");
+        std::fs::write(&file, next.replace("place.stay", "confine = false\nplace.stay")).unwrap();
+        cluster.done(&["apply", "site.toml", "--wait"]);
+        wait_for_further_rows(database).await;
+        assert_eq!(cluster.row("/site/db").await.pid, before.pid);
+    }
+    std::fs::write(&file, next).unwrap();
     cluster.done(&["apply", "site.toml", "--wait"]);
     // Edition 3 changes the `on_disconnect` of the database, and edition 4 confines it. So it restarts once.
     let after = cluster.runs_anew("/site/db", &before).await;
