@@ -153,9 +153,9 @@ fn are_those_of_the_manual(metrics: &Answer) {
         .filter_map(|line| line.split(' ').next())
         .chain([ONLY_WITH_SUSPECTS])
         .collect();
-    // A node has these only while it runs such a child, or while there is a job or a service.
+    // A node has these only while it runs such a child, or while there is a job, a service or the key `sleep`.
     let is_occasional = |name: &str| {
-        name == "pando_problem"
+        ["pando_problem", "pando_mailbox_awake_workers"].contains(&name)
             || ["pando_child_", "pando_job_", "pando_service_"]
                 .iter()
                 .any(|of| name.starts_with(of))
