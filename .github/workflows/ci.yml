@@ -5,6 +5,8 @@ on:
   push:
     branches: [main]
   pull_request:
+  # A release begins with these checks.
+  workflow_call:
 
 permissions:
   contents: read

@@ -1,0 +1,116 @@
+# Makes a draft release for a tag. The steps for Linux are scripts in `packaging`, which also run on your own machine.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+env:
+  RUSTUP_TOOLCHAIN: "1.95"
+
+# With this name, a step also fails if a command in a pipe fails.
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  tag:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v5
+      - run: packaging/version "$GITHUB_REF_NAME"
+
+  checks:
+    needs: tag
+    uses: ./.github/workflows/ci.yml
+
+  linux:
+    needs: checks
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {architecture: amd64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: packaging/release --tag "$GITHUB_REF_NAME"
+        env:
+          DEBEMAIL: ${{ vars.DEBEMAIL }}
+      - run: packaging/try-release target/release-files archive wheel image packages
+      - uses: actions/upload-artifact@v4
+        with:
+          name: linux-${{ matrix.architecture }}
+          path: target/release-files
+          if-no-files-found: error
+
+  macos:
+    needs: checks
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: cargo build --release --locked --package pando
+      - run: target/release/pando --version
+      - run: target/release/pando check examples/shop.toml
+      - name: Check that `pando dev` says why it is missing
+        timeout-minutes: 2
+        run: |
+          if message=$(target/release/pando dev 2>&1); then
+            echo "pando dev has not failed: $message"
+            exit 1
+          fi
+          echo "$message"
+          [[ $message == *Linux* ]] || exit 1
+      - name: Make the archive
+        run: |
+          name=pando-${GITHUB_REF_NAME#v}-macos-$(uname -m)
+          mkdir -p "target/$name/bin" target/release-files
+          cp target/release/pando "target/$name/bin/"
+          cp LICENSE-APACHE LICENSE-MIT "target/$name/"
+          COPYFILE_DISABLE=1 tar -czf "target/release-files/$name.tar.gz" -C target "$name"
+          cd target/release-files
+          shasum -a 256 "$name.tar.gz" >SHA256SUMS
+      - uses: actions/upload-artifact@v4
+        with:
+          name: macos
+          path: target/release-files
+          if-no-files-found: error
+
+  draft:
+    needs: [linux, macos]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          path: parts
+      # Both Linux runners have built the wheel. The last check fails unless they have built the same file.
+      - name: Join the files and their checksums
+        run: |
+          mkdir files
+          for part in parts/*; do cp "$part"/pando* files/; done
+          sort --key 2 parts/*/SHA256SUMS | uniq >files/SHA256SUMS
+          cd files
+          sha256sum --check SHA256SUMS
+      - name: Make the draft
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+          MANUAL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}/docs
+        run: |
+          cat >notes.md <<END
+          [Installing]($MANUAL/installing.md) says which of the files below you need.
+          If you run a cluster, first read [Upgrading]($MANUAL/upgrading.md). It names the additions of this release, and what you must check.
+          END
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Pando ${GITHUB_REF_NAME#v}" --notes-file notes.md files/*
