@@ -285,9 +285,9 @@ mod tests {
         assert!(!is_met(Row::WriteGap, &[10.0, 20.0, 201.0]), "the largest");
         assert!(is_met(Row::FailingRestarts, &[6.0, 10.0]));
         assert!(!is_met(Row::FailingRestarts, &[5.0, 8.0, 8.0]), "each of them");
-        assert!(is_met(Row::BusyLosses, &[0.0, 0.0]) && is_met(Row::NodeHung, &[2_050.0, 2_300.0]));
+        assert!(is_met(Row::FleetLoad, &[0.0, 0.0]) && is_met(Row::NodeHung, &[2_050.0, 2_300.0]));
         assert!(
-            !is_met(Row::BusyLosses, &[0.0, 0.0, 0.0, 1.0, 1.0]),
+            !is_met(Row::FleetLoad, &[0.0, 0.0, 0.0, 1.0, 1.0]),
             "none, however many were without"
         );
         assert!(
