@@ -10,6 +10,9 @@
 //! This program makes no decisions about trees. The cluster applies the rules, and computes the reports that are shown
 //! here.
 
+// Only `dev` and `work` use some of the shared code. The build for Linux finds the code that nothing uses.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code))]
+
 mod advice;
 mod arguments;
 mod command_files;
@@ -27,6 +30,8 @@ mod message_ids;
 mod message_text;
 mod moving;
 mod output;
+mod platform;
+mod program;
 #[cfg(test)]
 mod scripted_node;
 mod sender;

@@ -29,9 +29,8 @@ use self::memory::Memory;
 use self::notices::{Announcer, NoticeState};
 use self::ping::{Monitor, Pinger};
 use self::receiver::{Notice, Receiver};
-use super::work::program;
 use crate::exit::Failure;
-use crate::human;
+use crate::{human, program};
 
 const POLL_EVERY: Duration = Duration::from_secs(2);
 /// How often the parts of this process look for work from each other.

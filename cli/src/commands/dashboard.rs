@@ -13,7 +13,7 @@ pub use self::gateway::PageGateway;
 use crate::connection::with;
 use crate::context::{self, Environment, Target};
 use crate::exit::Failure;
-use crate::{output, stderr, values};
+use crate::{output, platform, stderr, values};
 
 /// Opens the web page of the cluster in a browser, and serves it until Ctrl-C
 ///
@@ -70,7 +70,7 @@ impl DashboardCommand {
 async fn open_browser(link: &str) -> bool {
     let program = std::env::var_os("BROWSER")
         .filter(|name| !name.is_empty())
-        .unwrap_or_else(|| "xdg-open".into());
+        .unwrap_or_else(|| platform::LINK_OPENER.into());
     let mut command = Command::new(program);
     // In a process group of its own, the browser survives Ctrl-C.
     command

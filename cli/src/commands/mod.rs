@@ -12,6 +12,7 @@ pub mod dashboard;
 pub mod dead_letters;
 pub mod delete;
 pub mod despawn;
+#[cfg(target_os = "linux")]
 pub mod dev;
 pub mod diff;
 pub mod events;
@@ -22,6 +23,8 @@ pub mod init;
 pub mod instances;
 pub mod job;
 pub mod kill;
+#[cfg(any(test, not(target_os = "linux")))]
+mod linux_only;
 pub mod logs;
 pub mod mailbox;
 pub mod man;
@@ -48,4 +51,8 @@ pub mod token;
 pub mod top;
 pub mod tree;
 pub mod wait;
+#[cfg(target_os = "linux")]
 pub mod work;
+
+#[cfg(not(target_os = "linux"))]
+pub use self::linux_only::{dev, work};

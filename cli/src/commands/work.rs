@@ -11,7 +11,6 @@ mod handler;
 mod killing;
 mod memory_file;
 mod pipes;
-pub(super) mod program;
 mod progress;
 
 use std::cell::OnceCell;
@@ -23,7 +22,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 
 use self::handler::Handled;
 use crate::exit::Failure;
-use crate::values;
+use crate::{program, values};
 
 /// The descriptors of a running command: its pipes, its files and its process.
 const DESCRIPTORS_EACH: u64 = 8;

@@ -11,6 +11,8 @@ use pando_protocol::spec_file::ImageName;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::platform::INSTALLER;
+
 /// A manifest is small, but a program for credentials may first ask the user. The pull fails after this time.
 const MANIFEST_LIMIT: Duration = Duration::from_secs(120);
 /// This is enough for the largest image at 3 Mbit/s. After a failure, the next pull has the finished layers.
@@ -52,7 +54,7 @@ async fn run(mut command: Command, name: &ImageName, limit: Duration) -> Result<
             name.registry
         ),
         Ok(Err(error)) if error.kind() == ErrorKind::NotFound => bail!(
-            "skopeo is missing on this machine: install it, for example with `apt install skopeo`. Or save the image with \
+            "skopeo is missing on this machine: install it, for example with `{INSTALLER} skopeo`. Or save the image with \
              `docker save -o app.tar NAME`, and write image = \"app.tar\""
         ),
         Ok(output) => output.context("cannot run skopeo")?,

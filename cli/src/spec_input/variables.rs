@@ -14,7 +14,7 @@ use pando_protocol::spec_file::SpecSources;
 use pando_protocol::variable_file::VariableFile;
 
 use super::STANDARD_INPUT;
-use crate::stderr;
+use crate::{platform, stderr};
 
 #[derive(Debug, Args)]
 pub struct VariableFlags {
@@ -52,10 +52,11 @@ impl VariableFlags {
 
     /// Refuses to hand a file of secrets to every child that gets the project's folder.
     pub fn ensure_unsent(&self, sources: &SpecSources) -> Result<()> {
+        let stdin = platform::standard_input_path();
         let is_sent = |path: &&PathBuf| {
             // The shell may have opened such a file as standard input.
             let is_stdin = *path == Path::new(STANDARD_INPUT);
-            sources.sends_with_folder(if is_stdin { Path::new("/dev/stdin") } else { path })
+            sources.sends_with_folder(if is_stdin { &stdin } else { path })
         };
         if let Some(path) = self.variable_files.iter().find(is_sent) {
             bail!(

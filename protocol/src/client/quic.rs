@@ -247,8 +247,9 @@ fn socket(address: SocketAddr) -> io::Result<Socket> {
         socket.set_only_v6(false)?;
     }
     socket.set_nonblocking(true)?;
-    socket.set_send_buffer_size(BUFFER_ASKED)?;
-    socket.set_recv_buffer_size(BUFFER_ASKED)?;
+    // Linux cuts these sizes down to its limit. macOS may refuse them instead, and its default sizes work too.
+    _ = socket.set_send_buffer_size(BUFFER_ASKED);
+    _ = socket.set_recv_buffer_size(BUFFER_ASKED);
     socket.bind(&address.into())?;
     Ok(socket)
 }

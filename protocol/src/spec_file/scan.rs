@@ -126,12 +126,13 @@ pub(super) fn scan(top: &Path, exclude: &[Exclusion], keep_links: bool) -> Resul
         };
         files += usize::from(!metadata.is_dir());
         bytes += if metadata.is_file() { metadata.len() } else { 0 };
-        entries.push(Entry {
-            path,
-            name,
-            mode: metadata.permissions().mode() & 0o777,
-            kind,
-        });
+        // A link has all permissions on Linux, but not on macOS. Both must pack the same archive.
+        let mode = if metadata.is_symlink() {
+            0o777
+        } else {
+            metadata.permissions().mode() & 0o777
+        };
+        entries.push(Entry { path, name, mode, kind });
         // Refuse too many files, and also too many entries in total, folders included. Without the second limit, a loop
         // of symbolic links that contains only folders would be scanned without end.
         if files > MAX_PACKAGE_FILES || entries.len() + waiting.len() > 2 * MAX_PACKAGE_FILES {

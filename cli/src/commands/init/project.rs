@@ -13,6 +13,7 @@ use super::draft::Draft;
 use super::ignored::sent_but_ignored;
 use super::program::Program;
 use crate::advice::SEND_PYTHON_PACKAGES;
+use crate::platform::DESKTOP_FILES;
 
 /// The spec is left out too, or each edit of it would restart all children.
 /// `pando setup` writes the keys of each node into a file that ends in `.node`.
@@ -81,6 +82,7 @@ impl Project {
             exclude: ALWAYS_EXCLUDED
                 .into_iter()
                 .chain(DATABASE_PATTERNS)
+                .chain(DESKTOP_FILES)
                 .map(String::from)
                 .collect(),
             is_python: programs.iter().any(|program| program.is_python()) || has("pyproject.toml"),

@@ -1,4 +1,4 @@
-//! Checks the handler's program before the worker becomes ready, so that a broken deployment fails at once.
+//! Checks the program of `pando work` or `pando alert` before its first call, so that a broken deployment fails at once.
 
 use std::env;
 use std::fs::{self, File};
