@@ -21,6 +21,7 @@ pub mod views;
 pub(crate) mod waiting;
 
 pub use crate::nodes::homes::staying_runs;
+pub use crate::state::text::time_span;
 pub use avoided::avoided_nodes;
 pub use deploys::{deployment, kept_spec};
 pub use explain::explain;

@@ -7,6 +7,8 @@ use openraft::{EntryPayload, RaftLogReader};
 use pando_node_consensus::raft::types::Types;
 use pando_node_consensus::storage::log::{LogOptions, LogStore};
 use pando_node_consensus::storage::snapshot::SnapshotStore;
+use pando_protocol::human::parse_duration;
+use pando_supervision::report::time_span;
 use pando_supervision::{Cluster, apply};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -37,10 +39,26 @@ pub fn shown(folder: &TempDir, name: &str) -> Vec<Value> {
     let text = fs::read_to_string(folder.path().join("said").join(name)).unwrap();
     // The node words this event when it is read, and a sick worker may now get several messages.
     let text = text.replace("It gets one message at a time until", "It is slowed down until");
-    serde_json::Deserializer::from_str(&text)
+    serde_json::Deserializer::from_str(&with_pauses_in_hours(&text))
         .into_iter()
         .map(Result::unwrap)
         .collect()
+}
+
+/// The node also words the events of a recovery when they are read, and now shows a long pause in hours.
+fn with_pauses_in_hours(text: &str) -> String {
+    const BEFORE: &str = "is tried again in ";
+    let mut parts = text.split(BEFORE);
+    let mut changed = parts.next().unwrap().to_owned();
+    for part in parts {
+        let (pause, rest) = part.split_once(':').unwrap();
+        let pause = match parse_duration(pause).unwrap() {
+            long if long.as_secs() >= 60 => time_span(long),
+            _ => pause.to_owned(),
+        };
+        changed += &format!("{BEFORE}{pause}:{rest}");
+    }
+    changed
 }
 
 /// The rows in a file of `said/` that holds one list.

@@ -278,6 +278,34 @@ fn explain_names_the_first_cause_the_number_of_tries_and_the_next_one() {
 }
 
 #[test]
+fn explain_shows_a_long_pause_in_hours() {
+    let keys = "intensity.max_restarts = 0\nrecover = { base = '20h', cap = '20h' }";
+    let mut world = of_edition(4, "", &[("a", keys)]);
+    crash_until_failed(&mut world, "/t/a");
+    let next = explain(&world, "/t/a").next;
+    // The jitter takes up to four hours off.
+    let is_shown = |hours| next.starts_with(&format!("try 1 starts in {hours} h"));
+    assert!((16..=20).any(is_shown), "{next}");
+}
+
+#[test]
+fn reports_round_a_duration_down_to_two_units() {
+    for (millis, text) in [
+        (182, "182 ms"),
+        (59_999, "59.9 s"),
+        (60_500, "1 m"),
+        (598_000, "9 m 58 s"),
+        (3_600_000, "1 h"),
+        (70_805_000, "19 h 40 m"),
+        (86_399_999, "23 h 59 m"),
+        (86_400_000, "1 d"),
+        (200_000_000, "2 d 7 h"),
+    ] {
+        assert_eq!(report::time_span(ms(millis)), text);
+    }
+}
+
+#[test]
 fn a_worker_returns_to_its_node_if_no_sibling_is_healthy_elsewhere_or_no_other_node_has_room() {
     for (slots, is_sibling_stopped, moves) in [(1, false, true), (1, true, false), (100, false, false)] {
         let mut world = of_edition(4, "", &[("p", &format!("count = 2\nslots = {slots}"))]);

@@ -27,7 +27,7 @@ use super::sending::any_mailbox;
 use super::{Attempt, Chore, Content, DeadLetter, Mailbox, Message, Payer, Slowed, State, Worker};
 use crate::state::cluster::{Cluster, Member};
 use crate::state::schedules::{NextTime, Schedule};
-use crate::state::text::{first_few, human};
+use crate::state::text::{first_few, time_span};
 use crate::versions::PURGE_FREES_IDS;
 
 /// The most dead letters, messages or keys in one answer.
@@ -217,7 +217,7 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
         let crashed = mailbox.first_last_attempt().filter(|_| are_all_last);
         let next = crashed.map_or(mailbox.next_last_attempt, |(_, number)| mailbox.next_ration(number));
         let next = match next.checked_sub(cluster.head.now) {
-            Some(rest) => format!("; the next last attempt of a message is in {}", human(rest)),
+            Some(rest) => format!("; the next last attempt of a message is in {}", time_span(rest)),
             None => String::new(),
         };
         let what = if sick.iter().any(|(_, worker)| worker.slowed() == Slowed::Retries) {
@@ -241,7 +241,7 @@ fn only_delays(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<Stri
     if mailbox.waiting() != mailbox.queues.delayed.len() as u64 + mailbox.keys.behind {
         return None;
     }
-    let next = human(until.saturating_sub(cluster.head.now));
+    let next = time_span(until.saturating_sub(cluster.head.now));
     Some(format!(
         "all that wait are in a delay; the next is due in {next}, or now with `pando mailbox retry {path}`"
     ))

@@ -14,7 +14,7 @@ use crate::state::cluster::{Cluster, DownReason, Member};
 use crate::state::policies::{has_succeeded, last_class};
 use crate::state::queries::is_held_or_removed;
 use crate::state::subtree::{entries_within, upwards};
-use crate::state::text::human;
+use crate::state::text::time_span;
 use crate::state::turns::{update_policy, wishes};
 use crate::tree::revert::spec_to_restore;
 
@@ -64,7 +64,7 @@ pub fn deployment(cluster: &Cluster, path: &Path) -> Option<Deployment> {
                 format!(
                     "the job {at} has failed: {cause}; Pando runs it again in {}, and goes on with this spec once it \
                      succeeds; `pando stop {at}` ends the retries",
-                    human(pause)
+                    time_span(pause)
                 )
             });
         }

@@ -10,7 +10,7 @@ use pando_protocol::timestamp;
 use crate::command::Event;
 use crate::state::event_facts::{EventFacts, JobObstacle, Recovery};
 use crate::state::left_folders::FolderFate;
-use crate::state::text::human;
+use crate::state::text::time_span;
 
 impl Event {
     /// Describes the event in one sentence.
@@ -40,7 +40,7 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
         EventFacts::ReadyAgain => format!("{path} is ready again on {node}"),
         EventFacts::UnreachableUntilReplaced { wait } => format!(
             "{path} is unreachable: {node} is silent, and the child is replaced in {} unless {node} returns",
-            human(*wait)
+            time_span(*wait)
         ),
         EventFacts::TakenBack { incarnation } => {
             format!("{path} goes on on {node} as incarnation {incarnation}: no replacement was ready")
@@ -77,13 +77,16 @@ fn sentence(facts: &EventFacts, path: &str, node: &str) -> String {
             )
         }
         EventFacts::DowntimeBegan { cause, pause, .. } => {
-            format!("{path} has failed, and is tried again in {}: {cause}", human(*pause))
+            format!(
+                "{path} has failed, and is tried again in {}: {cause}",
+                time_span(*pause)
+            )
         }
         EventFacts::TryBegan { number } => format!("{path} starts again with fresh budgets (try {number})"),
         EventFacts::TryFailed { number, cause, pause } => {
             format!(
                 "{path} has failed in try {number}, and is tried again in {}: {cause}",
-                human(*pause)
+                time_span(*pause)
             )
         }
         EventFacts::DowntimeEnded { tries, since } => {

@@ -20,7 +20,7 @@ use crate::state::cluster::{
 use crate::state::event_facts::EventFacts;
 use crate::state::intensity::Window;
 use crate::state::subtree::entries_within;
-use crate::state::text::{budget, human};
+use crate::state::text::{budget, time_span};
 
 /// Explains the present state of a member, and what happens next.
 pub fn explain(cluster: &Cluster, path: &Path) -> Option<Explanation> {
@@ -215,7 +215,7 @@ fn now_sentence(cluster: &Cluster, row: &TreeRow, member: &Member) -> String {
             SupervisorPhase::Down(reason) => down_sentence(cluster, path, *reason),
             SupervisorPhase::Delayed { .. } => "failed and waits to be started again".into(),
             SupervisorPhase::Up { since, group } => {
-                let since = human(now.saturating_sub(*since));
+                let since = time_span(now.saturating_sub(*since));
                 match group {
                     Group::Settled if let Some(most) = supervisor.max_children => {
                         format!(
@@ -289,11 +289,11 @@ fn run_sentence(run: &Run, now: Duration) -> String {
         (Some(reason), _) => format!("is being {} on {node} (incarnation {number})", reason.as_str()),
         (None, Stage::Assigned) => format!("is assigned to {node} as incarnation {number} and not started yet"),
         (None, Stage::Started { pid, at }) => {
-            let since = human(now.saturating_sub(at));
+            let since = time_span(now.saturating_sub(at));
             format!("was started on {node} {since} ago (incarnation {number}, pid {pid}) and is not ready yet")
         }
         (None, Stage::Ready { pid, at }) => {
-            let since = human(now.saturating_sub(at));
+            let since = time_span(now.saturating_sub(at));
             format!("has run on {node} for {since} (incarnation {number}, pid {pid}){AND_IS_READY}")
         }
     }
@@ -459,14 +459,14 @@ fn next_delay(member: &Member) -> String {
     let between = |delays| {
         format!(
             "{} to {}",
-            human(member.backoff.shortest(delays)),
-            human(member.backoff.longest(delays))
+            time_span(member.backoff.shortest(delays)),
+            time_span(member.backoff.longest(delays))
         )
     };
     if member.delays == 0 {
         return between(0);
     }
-    let reset = human(member.backoff.reset_after);
+    let reset = time_span(member.backoff.reset_after);
     format!(
         "{}, or {} if it has been ready for {reset}",
         between(member.delays),

@@ -5,14 +5,17 @@ use std::time::Duration;
 use pando_protocol::ids::Path;
 
 use crate::state::cluster::Cluster;
-use crate::state::text::human;
+use crate::state::text::time_span;
 
 /// Says which message a finishing worker still holds, and how much time it has left. It is `None` once the stop
 /// signal is due.
 pub(super) fn awaited_message(cluster: &Cluster, worker: &Path) -> Option<String> {
     let left = time_left(cluster, worker)?;
     let messages = held_messages(cluster, worker)?;
-    Some(format!("it finishes {messages} first, for up to {} more", human(left)))
+    Some(format!(
+        "it finishes {messages} first, for up to {} more",
+        time_span(left)
+    ))
 }
 
 /// Names the oldest message that a worker holds, and counts the others.

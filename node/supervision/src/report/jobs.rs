@@ -11,7 +11,7 @@ use crate::state::policies::has_succeeded;
 use crate::state::queries::{goes_on, is_drained, is_held_or_removed};
 use crate::state::schedules::NextTime;
 use crate::state::subtree::entries_within;
-use crate::state::text::{human, millis, quantity};
+use crate::state::text::{millis, quantity, time_span};
 
 /// A frequent job may go without a success for an hour, or for 15 minutes if it has never succeeded, as in the alert
 /// `PandoJobOverdue`.
@@ -243,7 +243,12 @@ pub(super) fn story(cluster: &Cluster, path: &Path, member: &Member, now: &str) 
     let failures = process.occasion().map_or(0, |occasion| occasion.failures);
     let runs = quantity(cluster, spec.retries.saturating_sub(failures) + 1, "failed run[|s]");
     let deadline = process.job.as_ref().and_then(|job| job.deadline);
-    let limit = deadline.map(|at| format!("; this run times out in {}", human(at.saturating_sub(cluster.head.now))));
+    let limit = deadline.map(|at| {
+        format!(
+            "; this run times out in {}",
+            time_span(at.saturating_sub(cluster.head.now))
+        )
+    });
     let until = if job.cron.is_some() {
         ", until its next time"
     } else {

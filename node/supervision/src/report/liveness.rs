@@ -4,14 +4,14 @@ use pando_protocol::ids::Path;
 
 use crate::state::cluster::{Cluster, Run};
 use crate::state::queries::is_meant_to_run;
-use crate::state::text::human;
+use crate::state::text::time_span;
 
 /// Describes a run that fails a check, for `explain`.
 pub(super) fn of_run(cluster: &Cluster, run: &Run) -> Option<String> {
     let node = &run.node;
     let number = run.incarnation;
     if let (Some(unready), None, None) = (&run.unready, &run.failing, run.stopping) {
-        let time = human(cluster.head.now.saturating_sub(unready.since));
+        let time = time_span(cluster.head.now.saturating_sub(unready.since));
         let why = &unready.why;
         return Some(format!(
             "has not been ready for {time} on {node} (incarnation {number}): the readiness check {why}"
@@ -25,7 +25,7 @@ pub(super) fn of_run(cluster: &Cluster, run: &Run) -> Option<String> {
         true => "is being stopped as unhealthy".into(),
         false => format!(
             "has been unhealthy for {}",
-            human(cluster.head.now.saturating_sub(failing.since))
+            time_span(cluster.head.now.saturating_sub(failing.since))
         ),
     };
     Some(format!(

@@ -11,7 +11,7 @@ use crate::report::recovery::next_try;
 use crate::state::cluster::Cluster;
 use crate::state::rollouts::{ReplacementStage, Rollout, RolloutQueues};
 use crate::state::subtree::{entries_within, upwards};
-use crate::state::text::human;
+use crate::state::text::time_span;
 use crate::state::turns::{busy_workers, pool_of, unfinished};
 use crate::tree::new_workers::awaited_first_result;
 use crate::tree::rollouts::has_given_up;
@@ -81,7 +81,7 @@ pub(super) fn update_stage(cluster: &Cluster, path: &Path) -> Option<String> {
             passes: Some((_, at)), ..
         } if !is_halted => Some(format!(
             "it must stay healthy for up to {} more",
-            human(at.saturating_sub(cluster.head.now))
+            time_span(at.saturating_sub(cluster.head.now))
         )),
         ReplacementStage::OnProbation { .. } | ReplacementStage::Passed => None,
     }
@@ -163,7 +163,7 @@ pub(super) fn awaited_dependency(cluster: &Cluster, path: &Path) -> Option<Strin
         _ if wait.wake.is_none() => format!("its dependency {at} is not ready"),
         Some((canary, ..)) => format!("{canary} starts first, to test their dependency {at}"),
         None if *not_before > cluster.head.now => {
-            format!("its delay ends in {}", human(*not_before - cluster.head.now))
+            format!("its delay ends in {}", time_span(*not_before - cluster.head.now))
         }
         None => format!("its turn among the children that depend on {at}"),
     })

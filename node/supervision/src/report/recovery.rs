@@ -7,7 +7,7 @@ use crate::mail::main_line;
 use crate::state::cluster::{Cluster, DowntimeStage};
 use crate::state::queries::is_held_or_removed;
 use crate::state::subtree::upwards;
-use crate::state::text::human;
+use crate::state::text::time_span;
 use crate::tree::ended_on_purpose::stays_down_in_recovery;
 
 /// The try that a failed member waits for, such as "try 3 starts in 17 s".
@@ -16,7 +16,7 @@ pub fn next_try(cluster: &Cluster, path: &Path) -> Option<String> {
     if downtime.stage != DowntimeStage::Pause {
         return None;
     }
-    let left = human(downtime.due?.saturating_sub(cluster.head.now));
+    let left = time_span(downtime.due?.saturating_sub(cluster.head.now));
     Some(format!("try {} starts in {left}", downtime.tries.saturating_add(1)))
 }
 
@@ -28,7 +28,7 @@ pub fn progress(cluster: &Cluster, path: &Path) -> Option<String> {
         (DowntimeStage::Pause, Some(_)) => next_try(cluster, path)?,
         (DowntimeStage::Pause, None) => "it starts again with its supervisor".into(),
         (DowntimeStage::Try, Some(due)) => {
-            let left = human(due.saturating_sub(cluster.head.now));
+            let left = time_span(due.saturating_sub(cluster.head.now));
             format!("try {tries} is running, and must last {left} more")
         }
         (DowntimeStage::Try, None) => format!("try {tries} has begun, but {} is not healthy yet", downtime.culprit),

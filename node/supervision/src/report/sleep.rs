@@ -6,7 +6,7 @@ use pando_protocol::live::LiveRun;
 use pando_protocol::view::{State, TreeRow, Verdict};
 
 use crate::state::cluster::{Cluster, Member};
-use crate::state::text::human;
+use crate::state::text::time_span;
 
 /// Marks the row of a sleeping worker. Older clients know no such state, so they see a healthy one that is stopped.
 pub(super) fn adjust_row(cluster: &Cluster, member: &Member, row: &mut TreeRow) {
@@ -46,7 +46,7 @@ pub fn backlog_of_rate(cluster: &Cluster, at: &Path) -> Option<String> {
     Some(format!(
         "mailbox.rate = \"{rate}\" holds back {}, and needs {} for that",
         count(due as u64, "message"),
-        human(
+        time_span(
             mailbox.next_turn().saturating_sub(cluster.head.now)
                 + rate.interval() * u32::try_from(due - 1).unwrap_or(u32::MAX)
         )
@@ -63,6 +63,6 @@ pub(super) fn outlook(cluster: &Cluster, worker: &Path) -> Option<String> {
     };
     Some(format!(
         "; it sleeps after {} without a message{unless}",
-        human(sleep.after)
+        time_span(sleep.after)
     ))
 }

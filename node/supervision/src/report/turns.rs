@@ -9,7 +9,7 @@ use pando_protocol::spec::ProcessSpec;
 use crate::placement::choice::choose_for_move;
 use crate::state::cluster::{Cluster, FileArrival, Member, Run, Wish};
 use crate::state::queries::is_drained;
-use crate::state::text::human;
+use crate::state::text::time_span;
 use crate::state::turns::{
     Obstacle, awaited_files, leaves_in_turn, missing_spare, obstacle_in_pool, own_obstacle, pace_of, pool_of,
 };
@@ -95,7 +95,7 @@ pub(super) fn describe(cluster: &Cluster, obstacle: &Obstacle) -> String {
         Obstacle::Rest(until) => {
             format!(
                 "the last worker must stay healthy for {} more",
-                human(until.saturating_sub(cluster.head.now))
+                time_span(until.saturating_sub(cluster.head.now))
             )
         }
         Obstacle::Spare(spare) => format!("the spare worker {spare} must be healthy first"),

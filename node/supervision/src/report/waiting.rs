@@ -28,7 +28,7 @@ use crate::state::index::Sought;
 use crate::state::queries::is_meant_to_run;
 use crate::state::queries::{is_startable, is_temporary};
 use crate::state::subtree::upwards;
-use crate::state::text::human;
+use crate::state::text::time_span;
 use crate::state::transition::Transition;
 use crate::state::turns::{awaited_files, own_obstacle};
 use crate::tree::stopping::first_to_stop;
@@ -226,10 +226,13 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
         return Some(match &pending.waits_for {
             Some(stored) => missing.reasons.current(cluster, path, stored),
             None if cluster.suspicion(path).is_some() => {
-                let left = human(pending.not_before.saturating_sub(now));
+                let left = time_span(pending.not_before.saturating_sub(now));
                 format!("it may take nodes down, and is tried alone in {left}")
             }
-            None => format!("its delay ends in {}", human(pending.not_before.saturating_sub(now))),
+            None => format!(
+                "its delay ends in {}",
+                time_span(pending.not_before.saturating_sub(now))
+            ),
         });
     }
     match &member.body {
@@ -252,7 +255,7 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
                 Stage::Assigned => Some(format!(
                     "{} starts it {} after the last exit",
                     run.node,
-                    human(run.delay)
+                    time_span(run.delay)
                 )),
                 Stage::Started { .. } => Some("it has not passed its readiness check yet".into()),
                 Stage::Ready { .. } => what_a_move_waits_for(cluster, path, missing),
@@ -269,7 +272,7 @@ pub(crate) fn waiting(cluster: &Cluster, path: &Path, member: &Member, missing: 
                 None => what_gathering_waits_for(cluster, path),
             },
             SupervisorPhase::Delayed { until } => {
-                Some(format!("its delay ends in {}", human(until.saturating_sub(now))))
+                Some(format!("its delay ends in {}", time_span(until.saturating_sub(now))))
             }
             SupervisorPhase::Stopping { .. } => unfinished_stop(cluster, path),
             SupervisorPhase::Failed(_) => Some("an operator".into()),
@@ -367,7 +370,7 @@ fn waits_to_stop_after(first: &Path) -> String {
 fn return_of(cluster: &Cluster, run: &Run) -> String {
     let Run { node, stopping, .. } = run;
     if let Some(at) = run.lost_at() {
-        let left = human(at.saturating_sub(cluster.head.now));
+        let left = time_span(at.saturating_sub(cluster.head.now));
         return format!("{node} is silent; unless it comes back, the child counts as ended in {left}");
     }
     if let Some(MissingProof { cause, advice }) = missing_proof(cluster, run) {

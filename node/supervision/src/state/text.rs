@@ -49,7 +49,7 @@ pub(crate) fn first_few(names: impl IntoIterator<Item = impl ToString>) -> Strin
     }
 }
 
-/// Formats a duration for people: `10 s`, `1.5 s`, `182 ms`, `2 m`.
+/// Formats a duration for a stored text: `10 s`, `1.5 s`, `182 ms`, `2 m`.
 pub(crate) fn human(duration: Duration) -> String {
     let ms = duration.as_millis();
     match ms {
@@ -58,6 +58,22 @@ pub(crate) fn human(duration: Duration) -> String {
         _ if ms.is_multiple_of(1_000) => format!("{} s", ms / 1_000),
         1_000..60_000 => format!("{}.{} s", ms / 1_000, ms % 1_000 / 100),
         _ => format!("{} s", ms / 1_000),
+    }
+}
+
+/// Formats a duration for a report: `1.5 s`, `9 m 58 s`, `19 h 40 m`, `3 d`. It is rounded down to two units.
+/// No stored text may use this, so that any release can change it.
+pub fn time_span(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    let ((large, large_unit), (small, small_unit)) = match seconds {
+        0..60 => return human(duration),
+        60..3_600 => ((60, "m"), (1, "s")),
+        3_600..86_400 => ((3_600, "h"), (60, "m")),
+        _ => ((86_400, "d"), (3_600, "h")),
+    };
+    match seconds % large / small {
+        0 => format!("{} {large_unit}", seconds / large),
+        rest => format!("{} {large_unit} {rest} {small_unit}", seconds / large),
     }
 }
 

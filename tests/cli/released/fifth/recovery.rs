@@ -75,7 +75,7 @@ fn assert_explains(name: &str, now: &Value, then: &Value) {
     }
 }
 
-/// Separates a sentence from its durations, such as `71206 s`, because some of them follow the clock.
+/// Separates a sentence from its durations, such as `71206 s` or `19 h 46 m`, because some of them follow the clock.
 fn split_times(sentence: &str) -> (String, Vec<Duration>) {
     let (mut words, mut times) = (Vec::<&str>::new(), Vec::new());
     for word in sentence.split(' ') {
@@ -84,12 +84,17 @@ fn split_times(sentence: &str) -> (String, Vec<Duration>) {
             "s" => Some(1.0),
             "m" => Some(60.0),
             "h" => Some(3_600.0),
+            "d" => Some(86_400.0),
             _ => None,
         };
         match unit.zip(words.last().and_then(|last| last.parse::<f64>().ok())) {
             Some((unit, number)) => {
-                *words.last_mut().unwrap() = "TIME";
-                times.push(Duration::from_secs_f64(number * unit));
+                words.pop();
+                if words.last() != Some(&"TIME") {
+                    words.push("TIME");
+                    times.push(Duration::ZERO);
+                }
+                *times.last_mut().unwrap() += Duration::from_secs_f64(number * unit);
             }
             None => words.push(word),
         }
