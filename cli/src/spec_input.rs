@@ -2,6 +2,7 @@
 
 mod image_cache;
 mod images;
+mod manifest;
 mod ports;
 mod registry;
 mod skopeo;

@@ -1,5 +1,6 @@
 //! `pando diff`: shows what applying a spec file would change.
 
+mod listing;
 mod packed_files;
 
 use std::collections::BTreeMap;

@@ -3,6 +3,7 @@
 mod draft;
 mod ignored;
 mod listening;
+mod name;
 mod procfile;
 mod program;
 mod project;
@@ -22,6 +23,7 @@ use pando_protocol::spec_file::{self, ReadOptions};
 
 use self::draft::{Child, Draft, Kind};
 use self::listening::{Listening, PortFlag};
+use self::name::as_name;
 use self::program::Program;
 use self::project::Project;
 use crate::exit::Failure;
@@ -206,18 +208,6 @@ fn add_project(draft: &mut Draft, folder: &Path) -> Result<()> {
     draft.hints.extend(hints);
     draft.project = Some(project);
     Ok(())
-}
-
-/// Turns a text into the name of a tree or child, if it has a letter or digit for that.
-fn as_name(text: &str) -> Option<String> {
-    let words = text.split(|c: char| !c.is_ascii_alphanumeric());
-    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
-    if words.is_empty() {
-        return None;
-    }
-    let mut name = words.join("-").to_ascii_lowercase();
-    name.truncate(63);
-    Some(name.trim_end_matches('-').to_owned())
 }
 
 fn ensure_valid(draft: &Draft) -> Result<()> {

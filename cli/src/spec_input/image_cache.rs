@@ -1,6 +1,5 @@
 //! Keeps the files of pulled images on this machine, so that a new version needs only its new layers.
 
-use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read};
 use std::os::unix::fs::DirBuilderExt;
@@ -12,6 +11,7 @@ use pando_protocol::files::Checksum;
 use pando_protocol::spec_file::ImageName;
 use serde_json::Value;
 
+use super::manifest::{digest_in, files_of};
 use super::skopeo;
 
 /// A pull removes the files that no pull has used for this long. A monthly deploy still finds its base image.
@@ -73,10 +73,8 @@ impl ImageCache {
             return Ok(false);
         }
         let manifest = read_json(&self.file(manifest))?;
-        let layers = manifest["layers"].as_array().into_iter().flatten();
-        let digests = layers.chain([&manifest["config"]]).map(digest_in);
         let mut is_intact = true;
-        for digest in digests.collect::<Result<BTreeSet<_>>>()? {
+        for digest in files_of(&manifest)? {
             is_intact &= self.check_file(digest)?;
         }
         Ok(is_intact)
@@ -125,12 +123,6 @@ impl ImageCache {
     fn file(&self, checksum: Checksum) -> PathBuf {
         self.0.join(FILES).join(checksum.to_string())
     }
-}
-
-/// The digest in an entry of an index or a manifest.
-pub fn digest_in(descriptor: &Value) -> Result<Checksum> {
-    let digest = descriptor["digest"].as_str().and_then(|text| text.parse().ok());
-    digest.context("its manifest names a file without a SHA-256 digest: build the image again")
 }
 
 fn checksum_of(file: &File) -> io::Result<Checksum> {

@@ -1,13 +1,14 @@
 //! Pulls an image for the architectures of the nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, anyhow, bail};
 use pando_protocol::files::Checksum;
 use pando_protocol::spec_file::{ImageName, LocalPackage};
 use serde_json::Value;
 
-use super::image_cache::{ImageCache, digest_in};
+use super::image_cache::ImageCache;
+use super::manifest::{digest_in, lowest_variants, platform_of};
 use super::skopeo;
 use crate::stderr;
 
@@ -42,25 +43,6 @@ pub async fn pull(name: &ImageName, architectures: &BTreeSet<String>) -> Result<
         LocalPackage::of_pulled_image(cache.folder(), &manifests)
     });
     Ok((digest, package.await?.map_err(|why| anyhow!(why))?))
-}
-
-/// The entry of an index for each platform. The lowest variant runs on the most processors.
-fn lowest_variants(index: &[Value]) -> BTreeMap<String, &Value> {
-    let mut entries = Vec::from_iter(index);
-    entries.sort_by_key(|&entry| entry["platform"]["variant"].as_str());
-    let mut lowest = BTreeMap::new();
-    for entry in entries {
-        if let Some(platform) = platform_of(&entry["platform"]) {
-            lowest.entry(platform).or_insert(entry);
-        }
-    }
-    lowest
-}
-
-/// It is `None` for an attestation.
-fn platform_of(settings: &Value) -> Option<String> {
-    let system = settings["os"].as_str().filter(|system| *system != "unknown")?;
-    Some(format!("{system}/{}", settings["architecture"].as_str()?))
 }
 
 fn check_platforms(name: &ImageName, wanted: &BTreeSet<String>, offered: &BTreeSet<String>) -> Result<()> {

@@ -7,14 +7,18 @@ mod accounts;
 mod archive;
 mod child;
 mod codec;
+mod diff;
 mod dns;
 mod errors;
 mod handover;
+mod hosts;
 mod image;
 mod installed;
+mod manifest;
 mod marker;
 mod notify;
 mod packing;
+mod procfile;
 mod procfs;
 mod salvage;
 mod samples;
@@ -32,7 +36,7 @@ use pando_protocol::codec::{FRAME_LIMIT, MEMORY_FACTOR};
 
 use super::{peak_while, peer, raft, runner, storage as files};
 
-pub const TARGETS: [Target; 20] = [
+pub const TARGETS: [Target; 24] = [
     Target {
         name: "codec",
         parsers: codec::PARSERS,
@@ -131,6 +135,26 @@ pub const TARGETS: [Target; 20] = [
     Target {
         name: "procfs",
         parsers: procfs::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "procfile",
+        parsers: procfile::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "manifest",
+        parsers: manifest::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "diff",
+        parsers: diff::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "hosts",
+        parsers: hosts::PARSERS,
         most_bytes: MOST_BYTES,
     },
 ];

@@ -1,30 +1,19 @@
 //! Names the files that differ between two versions of a packed folder. The spec itself has only their checksums.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Read};
 
-use pando_protocol::files::{Checksum, FileCall, FileReply};
+use pando_protocol::files::{FileCall, FileReply};
 use pando_protocol::ids::Path;
 use pando_protocol::package::{Package, PackageKind};
-use pando_protocol::safe_text;
 use pando_protocol::spec::TreeSpec;
 use pando_protocol::spec_file::SpecSources;
 
+use super::listing::{describe, files_in};
 use crate::connection::Connection;
 
 /// A version with more pieces is not compared, because both are held in memory. This allows for at least 32 MiB.
 const MOST_PIECES: usize = 32;
-/// Of further files, only the number is shown.
-const FILES_SHOWN: usize = 10;
-
-/// What the archive says about one file or link.
-#[derive(PartialEq, Eq)]
-struct PackedFile {
-    mode: u32,
-    link: Option<Vec<u8>>,
-    content: Checksum,
-}
 
 /// The lines about the changed files of each child. A folder that cannot be compared gets none.
 pub async fn changed(connection: &Connection, old: &TreeSpec, sources: &SpecSources) -> BTreeMap<Path, String> {
@@ -78,41 +67,4 @@ async fn compare(connection: &Connection, old: &Package, new: &Package, sources:
         files_in(&parts.concat()).ok()
     };
     Some(describe(&files_of(old)?, &files_of(new)?))
-}
-
-fn files_in(archive: &[u8]) -> io::Result<BTreeMap<String, PackedFile>> {
-    let mut files = BTreeMap::new();
-    for entry in tar::Archive::new(archive).entries()? {
-        let mut entry = entry?;
-        if entry.header().entry_type().is_dir() {
-            continue;
-        }
-        let mut content = Vec::new();
-        entry.read_to_end(&mut content)?;
-        let file = PackedFile {
-            mode: entry.header().mode()?,
-            link: entry.link_name_bytes().map(Vec::from),
-            content: Checksum::of(&content),
-        };
-        files.insert(String::from_utf8_lossy(&entry.path_bytes()).into_owned(), file);
-    }
-    Ok(files)
-}
-
-fn describe(old: &BTreeMap<String, PackedFile>, new: &BTreeMap<String, PackedFile>) -> String {
-    let mut names = BTreeSet::from_iter(old.keys().chain(new.keys()));
-    names.retain(|name| old.get(*name) != new.get(*name));
-    let mut text = String::new();
-    for name in names.iter().copied().take(FILES_SHOWN) {
-        let what = match (old.get(name), new.get(name)) {
-            (None, _) => "added",
-            (_, None) => "removed",
-            _ => "changed",
-        };
-        text += &format!("      {}: {what}\n", safe_text::one_line(name));
-    }
-    if names.len() > FILES_SHOWN {
-        text += &format!("      and {} more\n", names.len() - FILES_SHOWN);
-    }
-    text
 }

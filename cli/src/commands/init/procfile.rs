@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::as_name;
+use super::name::as_name;
 
 const NAMES: [&str; 4] = ["Procfile", "procfile", "PROCFILE", "Procfile.txt"];
 /// A real Procfile has a few lines. A larger file is refused.
@@ -44,7 +44,8 @@ pub fn read() -> Result<Vec<Line>> {
     parse(&bytes).context(name)
 }
 
-fn parse(bytes: &[u8]) -> Result<Vec<Line>> {
+/// Reads the content of a Procfile.
+pub fn parse(bytes: &[u8]) -> Result<Vec<Line>> {
     ensure!(
         bytes.len() as u64 <= MAX_BYTES,
         "it is larger than 64 KiB: move long commands into scripts"

@@ -2,6 +2,7 @@
 //!
 //! An outdated address does no harm, because each connection checks the certificate of the node that it reaches.
 
+mod hosts_file;
 mod upkeep;
 
 use std::collections::BTreeMap;

@@ -1,13 +1,12 @@
 //! Prepares for an outage of DNS. It resolves the names of nodes before they are needed, and saves the answers.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use pando_protocol::service::host_of;
 use tokio::time::{Instant, sleep};
 
-use super::{LOOKUP_LIMIT, hosts, resolve};
+use super::{LOOKUP_LIMIT, hosts, hosts_file, resolve};
 use crate::directory::Directory;
 use crate::disk::Disk;
 
@@ -68,30 +67,18 @@ fn is_due(name: &str) -> bool {
         .is_none_or(|lookup| lookup.began.elapsed() >= pause)
 }
 
-/// A damaged line is left out.
 fn load(text: &str) {
-    for line in text.lines() {
-        if let Some((address, name)) = line.split_once(' ')
-            && let Ok(address) = address.parse()
-        {
-            hosts()
-                .entry(name.to_owned())
-                .or_default()
-                .addresses
-                .push(SocketAddr::new(address, 0));
-        }
+    let mut hosts = hosts();
+    for (address, name) in hosts_file::parse(text) {
+        let host = hosts.entry(name.to_owned()).or_default();
+        host.addresses.push(SocketAddr::new(address, 0));
     }
 }
 
-/// The lines are sorted, because a resolver may change the order of the addresses with each answer.
 fn text() -> String {
-    let mut lines = BTreeSet::new();
-    for (name, host) in hosts().iter() {
-        lines.extend(
-            host.addresses
-                .iter()
-                .map(|address| format!("{} {name}\n", address.ip())),
-        );
-    }
-    lines.into_iter().collect()
+    let hosts = hosts();
+    let answers = hosts
+        .iter()
+        .flat_map(|(name, host)| host.addresses.iter().map(move |address| (address.ip(), name.as_str())));
+    hosts_file::text(answers)
 }
