@@ -717,7 +717,7 @@ fn a_change_of_sleep_restarts_nothing_and_its_removal_wakes_all() {
 #[test]
 fn a_sleeping_pool_is_ready_for_its_dependents_once_its_version_has_been_ready() {
     let keys = format!("count = 8\n{SLEEP}");
-    for after in ["after = 'w'", "after = 'w/3'"] {
+    for after in ["after = 'w'", "after = '/t/w/3'"] {
         let spec = written("edition = 4\nname = 't'", &[("w", &keys), ("web", after)]);
         let mut world = World::under(RULES, &["n1"]);
         world.change(Change::Apply(spec)).unwrap();

@@ -101,7 +101,7 @@ impl Cluster {
             Body::Process(process) if process.spec.job.is_some() && self.is_excused(path) => true,
             _ if is_finished(member) => has_succeeded(member),
             Body::Process(process) if process.spec.job.is_some() => false,
-            Body::Process(_) => self.healthy_run(path).is_some() || self.sleeps_with_tried_version(path),
+            Body::Process(_) => self.healthy_run(path).is_some() || self.is_available_in_sleep(path),
             Body::Supervisor(supervisor) if !supervisor.is_up() => false,
             Body::Supervisor(_) if member.is_template() && !self.index.links.on_every_node.contains(path) => true,
             Body::Supervisor(supervisor) => {
@@ -112,7 +112,13 @@ impl Cluster {
                     let is_held = |worker: &Path| self.member(worker).is_some_and(Member::is_held);
                     let sleeps =
                         children().all(|worker| is_asleep(&worker) || is_held(&worker)) && !self.awaits_trial(path);
-                    children().any(|worker| self.is_available(&worker) && (sleeps || !is_asleep(&worker)))
+                    children().any(|worker| {
+                        if is_asleep(&worker) {
+                            sleeps && self.is_asleep(&worker)
+                        } else {
+                            self.is_available(&worker)
+                        }
+                    })
                 } else {
                     // Check the children in reverse order. The last one usually becomes ready last, so `all` can stop
                     // early.

@@ -51,9 +51,15 @@ impl Cluster {
             && !entries_within(self.rollouts.processes(), mailbox).any(is_outdated)
     }
 
-    /// Whether a worker is asleep, and it or another worker of its mailbox has been ready with its version.
-    pub(crate) fn sleeps_with_tried_version(&self, worker: &Path) -> bool {
-        self.is_asleep(worker) && !self.mailbox_of(worker).is_some_and(|at| self.awaits_trial(&at))
+    /// Whether a worker is asleep, and its dependents may start. A worker of a pool counts like that pool.
+    pub(crate) fn is_available_in_sleep(&self, worker: &Path) -> bool {
+        if !self.is_asleep(worker) {
+            return false;
+        }
+        match self.mailbox_of(worker) {
+            Some(pool) if pool != *worker => self.is_available(&pool),
+            _ => !self.awaits_trial(worker),
+        }
     }
 
     /// Whether a worker was woken a short while ago, has a node, and is not ready for messages yet.

@@ -23,8 +23,7 @@ use crate::state::cluster::{Cluster, ProcessPhase, Run, Stage};
 use crate::state::dependency_waits::{DependencyStage, DependencyWait};
 use crate::state::policies::last_class;
 use crate::state::steps::{CHILD, NEXT_STEP};
-use crate::state::subtree::entries_within;
-use crate::state::subtree::upwards;
+use crate::state::subtree::{entries_within, upwards};
 use crate::state::transition::Transition;
 use crate::versions::{AUTOMATIC_FOLLOW_UPS, REPLACE_HUNG_CANARY};
 
@@ -56,14 +55,7 @@ pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BT
         dispatcher
             .to_advance
             .extend(related.filter(|at| cluster.dependency_waits.by_dependency().contains_key(at)));
-        // The trial of one worker also makes the sleepers beside it available.
-        let waits = cluster.dependency_waits.by_dependency();
-        if !waits.is_empty()
-            && let Some(mailbox) = cluster.sleeping_mailbox_of(path)
-        {
-            let awaited = entries_within(waits, &mailbox).map(|(worker, _)| worker.clone());
-            dispatcher.to_advance.extend(awaited);
-        }
+        dispatcher.to_advance.extend(awaited_sleepers(cluster, path));
         // A child may test a dependency that it no longer names, for example after a new spec.
         if cluster.follows(AUTOMATIC_FOLLOW_UPS) {
             dispatcher
@@ -81,6 +73,23 @@ pub(crate) fn advance_dependency_waits(change: &mut Transition<'_>, changed: &BT
             dependency_waits.set_wait(&at, Some(wait));
         }
     }
+}
+
+/// The awaited sleepers in the pool that this member is or belongs to. They are available whenever that pool is.
+fn awaited_sleepers(cluster: &Cluster, member: &Path) -> Vec<Path> {
+    let waits = cluster.dependency_waits.by_dependency();
+    if waits.is_empty() {
+        return Vec::new();
+    }
+    let mailbox = cluster.mailbox_of(member).unwrap_or_else(|| member.clone());
+    if !cluster
+        .supervisor(&mailbox)
+        .is_some_and(|supervisor| supervisor.is_pool)
+    {
+        return Vec::new();
+    }
+    let awaited = entries_within(waits, &mailbox).map(|(worker, _)| worker);
+    awaited.filter(|worker| cluster.is_asleep(worker)).cloned().collect()
 }
 
 /// If a dependency is the likely cause of this run's crash, returns the text that explains why no budget is charged.
