@@ -717,16 +717,37 @@ fn a_change_of_sleep_restarts_nothing_and_its_removal_wakes_all() {
 #[test]
 fn a_sleeping_pool_is_ready_for_its_dependents_once_its_version_has_been_ready() {
     let keys = format!("count = 8\n{SLEEP}");
-    for after in ["after = 'w'", "after = '/t/w/3'"] {
-        let spec = written("edition = 4\nname = 't'", &[("w", &keys), ("web", after)]);
-        let mut world = World::under(RULES, &["n1"]);
-        world.change(Change::Apply(spec)).unwrap();
-        assert!(world.run("/t/web").unwrap().awaits_dependency(), "{after}");
-        world.advance(2 * MINUTE);
-        assert!(world.is_ready("/t/web"), "{after}");
-        world.restart("/t/web");
-        assert!(world.is_ready("/t/web") && awake(&world).is_empty(), "{after}");
-    }
+    let spec = written("edition = 4\nname = 't'", &[("w", &keys), ("web", "after = 'w'")]);
+    let mut world = World::under(RULES, &["n1"]);
+    world.change(Change::Apply(spec)).unwrap();
+    assert!(world.run("/t/web").unwrap().awaits_dependency());
+    world.advance(2 * MINUTE);
+    world.restart("/t/web");
+    assert!(world.is_ready("/t/web") && awake(&world).is_empty());
+}
+
+#[test]
+fn a_sleeping_worker_that_another_tree_names_in_after_counts_like_its_pool() {
+    let pool = |place: &str| {
+        written(
+            "edition = 4\nname = 't'",
+            &[("w", &format!("count = 8\n{SLEEP}\n{place}"))],
+        )
+    };
+    let mut world = World::under(RULES, &["n1"]);
+    world
+        .change(Change::Apply(pool("place.require = ['no=where']")))
+        .unwrap();
+    let dependent = written("edition = 4\nname = 'u'", &[("web", "after = '/t/w/3'")]);
+    world.change(Change::Apply(dependent)).unwrap();
+    world.advance(2 * MINUTE);
+    assert!(world.run("/u/web").unwrap().awaits_dependency(), "no worker has run");
+
+    world.change(Change::Apply(pool(""))).unwrap();
+    world.advance(2 * MINUTE);
+    assert!(world.is_ready("/u/web"));
+    world.restart("/u/web");
+    assert!(world.is_ready("/u/web") && awake(&world).is_empty());
 }
 
 #[test]
