@@ -5,7 +5,8 @@ use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::wait::wait_until;
 use serde_json::Value;
 
-use super::pando;
+use super::results::{fail, start_workers};
+use super::{one_node, pando};
 
 fn spec(command: &str) -> String {
     format!(
@@ -62,4 +63,19 @@ async fn a_pool_shows_as_failed_until_its_spec_is_fixed_and_as_stopped_once_all_
     pando(&cluster, "stop /t/web/0 --wait").with_code(0);
     pando(&cluster, "stop /t/web/1 --wait").with_code(0);
     assert_health(&cluster, "/t/web", "stopped");
+}
+
+#[tokio::test]
+async fn a_worker_shows_as_messages_failing_from_its_fifth_failed_message_in_a_row_until_a_success() {
+    let cluster = one_node().await;
+    start_workers(&cluster);
+    for id in ["a", "b", "c", "d"] {
+        fail(&cluster, id, "net 75");
+    }
+    assert_health(&cluster, "/r/kept", "healthy");
+    fail(&cluster, "e", "net 75");
+    assert_health(&cluster, "/r/kept", "messages_failing");
+    assert_health(&cluster, "/r/plain", "healthy");
+    pando(&cluster, "ask r/kept hello").with_code(0);
+    assert_health(&cluster, "/r/kept", "healthy");
 }

@@ -16,7 +16,7 @@ use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::wait::wait_until;
 use pando_tests::{needs, programs};
 
-use self::client::Curl;
+pub use self::client::Curl;
 
 /// A cluster that runs [`spec`], and an admin's client of n1. It is `None` if curl is missing.
 async fn start(options: Options) -> Option<(Cluster, Curl)> {

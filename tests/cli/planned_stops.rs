@@ -6,11 +6,14 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use pando_rules_harness::rules::is_long_run;
-use pando_tests::cluster::{Cluster, SOON, repository, said};
-use pando_tests::wait::wait_until_blocking;
+use pando_tests::cluster::{Cluster, Options, SOON, repository, said, state_of};
+use pando_tests::needs;
+use pando_tests::wait::{wait_until, wait_until_blocking};
+use rustix::process::Signal;
 
 use super::edition_2::{read, until_count};
 use super::handover::{Installation, new_program};
+use super::http::Curl;
 use super::{apply_with_mailboxes, one_node, pando, spec_file};
 
 const PROGRAM: &str = r#"
@@ -159,4 +162,93 @@ async fn a_hung_handler_does_not_block_a_restart() {
         pando(&cluster, "restart t/w").with_code(0);
         until_begun(&cluster, "hang", 2);
     }
+}
+
+#[tokio::test]
+async fn pando_kill_does_not_wait_for_a_message_and_ends_a_wait_that_is_under_way() {
+    let cluster = one_node().await;
+    start(&cluster, "mailbox = {}").await;
+    begin(&cluster, "endless");
+    pando(&cluster, "kill t/w").with_code(0);
+    until_begun(&cluster, "endless", 2);
+
+    let pid = cluster.row("/t/w").await.pid;
+    pando(&cluster, "restart t/w").with_code(0);
+    until_awaited(&cluster, "endless");
+    assert_eq!(cluster.row("/t/w").await.pid, pid);
+    pando(&cluster, "kill t/w").with_code(0);
+    until_begun(&cluster, "endless", 3);
+}
+
+#[tokio::test]
+async fn with_node_upgrade_restart_only_the_workers_of_pools_finish_their_messages() {
+    for (count, finishes) in [("count = 1", true), ("", false)] {
+        let (installation, cluster) = Installation::with_cluster(1, 1).await;
+        let keys = format!("{NO_GRACE}\n{count}\nmailbox = {{}}\nupdate.healthy_for = '100ms'");
+        start(&cluster, &keys).await;
+        let node = cluster.row(&begin(&cluster, "upgrade")).await.node.unwrap();
+        installation.install(&new_program());
+        let upgrade = ["node", "upgrade", node.as_str(), "--restart"];
+        if finishes {
+            outlasts(&cluster, &upgrade, "upgrade", &["upgrade"]);
+        } else {
+            cluster.done(&upgrade);
+            until_begun(&cluster, "upgrade", 2);
+        }
+    }
+}
+
+/// Only the long run outlasts the default timeout of one minute.
+#[tokio::test]
+async fn the_time_in_which_a_worker_finishes_counts_for_get_v1_wait_and_for_commands_only_with_a_timeout() {
+    if !needs::programs(&["curl"]) {
+        return;
+    }
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        http: true,
+        ..Options::default()
+    })
+    .await;
+    start(&cluster, &format!("{NO_GRACE}\nmailbox = {{}}")).await;
+    let curl = Curl::with_token(&mut cluster, "n1", "root --role admin");
+    begin(&cluster, "report");
+    pando(&cluster, "restart t/w").with_code(0);
+    until_awaited(&cluster, "report");
+
+    let gave_up = || pando(&cluster, "wait t --timeout 1s");
+    wait_until_blocking("the command to give up", SOON, gave_up, |ran| {
+        ran.code == Some(1) && ran.stderr.contains("finishes message report")
+    });
+    let timeout = if is_long_run() { "" } else { "?timeout=1s" };
+    let detail = curl.call(&format!("GET /v1/wait/t{timeout}")).problem("timed-out");
+    assert!(detail.contains("finishes message report"), "{detail}");
+
+    outlasts(&cluster, &["wait", "t"], "report", &["report"]);
+    assert_eq!(curl.ok("GET /v1/wait/t")["ready"], 1);
+}
+
+#[tokio::test]
+async fn a_node_that_loses_its_lease_kills_a_finishing_worker() {
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        ..Options::short_lease()
+    })
+    .await;
+    start(&cluster, "shutdown = 'infinity'\nmailbox = {}").await;
+    begin(&cluster, "endless");
+    // A slow machine can lose the short lease too early, so the restart is repeated until it waits.
+    let restart = async || {
+        until_count(&cluster, "in_flight", 1);
+        pando(&cluster, "restart t/w");
+        let row = cluster.row("/t/w").await;
+        let waits = row.waiting.is_some_and(|why| why.contains("finishes message endless"));
+        row.pid.filter(|pid| waits && state_of(*pid).is_some())
+    };
+    let finishing = wait_until("the stop to wait", SOON, restart, Option::is_some).await;
+
+    cluster.node("n1").signal(Signal::STOP);
+    let state = || state_of(finishing.unwrap());
+    wait_until_blocking("the worker to be killed", SOON, state, Option::is_none);
+    cluster.node("n1").signal(Signal::CONT);
 }

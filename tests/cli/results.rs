@@ -6,7 +6,7 @@ use pando_tests::programs;
 use pando_tests::wait::wait_until_blocking;
 use serde_json::{Value, json};
 
-use super::{one_node, pando, spec_file};
+use super::{Ran, one_node, pando, spec_file};
 
 /// It echoes its message, unless that is one of these words. The last line of its output is its error.
 const HANDLER: &str = r#"
@@ -213,4 +213,19 @@ async fn a_purge_counts_the_last_errors_and_can_select_by_them() {
         let rest = purge("--yes").with_code(0);
         assert_eq!(rest.stderr, "pando: by last error:\n  │ 2  ConnectionError: refused\n");
     }
+}
+
+#[tokio::test]
+async fn an_ask_that_times_out_prints_the_last_error_of_its_message_if_that_has_one() {
+    let cluster = one_node().await;
+    start_workers(&cluster);
+    let timed_out = |id: &str, text: &str| {
+        let ask = || Ran::of(&cluster.cli(&["ask", "r/kept", "net 75", "--id", id, "--timeout", "1s"]));
+        let ran = wait_until_blocking(text, SOON, ask, |ran| ran.stderr.contains(text));
+        ran.with_code(5).stderr
+    };
+    timed_out("failed", "ConnectionError: refused");
+    pando(&cluster, "mailbox pause r/kept").with_code(0);
+    let untried = timed_out("untried", "no attempt has ended yet");
+    assert!(!untried.contains("ConnectionError"), "{untried}");
 }

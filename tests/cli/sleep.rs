@@ -1,5 +1,13 @@
 //! Tests that real workers sleep and wake, that every screen says so, and that a rate spaces their messages.
 
+use std::time::Duration;
+
+use pando_node_api::problems::{Observations, ProblemMemory};
+use pando_protocol::mail::NewMessage;
+use pando_protocol::message::Change;
+use pando_rules_harness::rules::specs::{path, written};
+use pando_rules_harness::rules::world::World;
+use pando_supervision::{Command, RULES};
 use pando_tests::cluster::{Cluster, SOON, repository};
 use pando_tests::wait::wait_until_blocking;
 
@@ -85,4 +93,45 @@ async fn explain_names_the_rate_and_a_new_rate_applies_without_a_restart() {
     start(&cluster, "mailbox.rate = '20/s'").await;
     until_count(&cluster, "done", 3);
     assert_eq!(cluster.row("/t/w").await.pid, before);
+}
+
+/// The subjects of the problems after two more minutes on the simulated clock.
+fn later_problems(world: &mut World) -> Vec<String> {
+    world.advance(Duration::from_secs(120));
+    world.command(Command::Tick);
+    let list = ProblemMemory::default().review(&Observations {
+        own: &"n1".parse().unwrap(),
+        cluster: &world.sim.cluster,
+        wall: world.sim.wall(),
+        has_leader: true,
+        troubles: &[],
+        panics: 0,
+    });
+    list.listed.iter().map(|problem| problem.subject.clone()).collect()
+}
+
+#[test]
+fn a_sleeping_pool_is_a_problem_only_if_messages_wait_and_no_worker_can_wake() {
+    for (has_message, is_full) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut world = World::under(RULES, &["n1"]);
+        let pool = "count = 2\nmailbox = {}\nsleep = {}";
+        world.apply(&written("edition = 4\nname = 't'", &[("w", pool)]));
+        world.advance(Duration::from_secs(120));
+        assert_eq!(world.row("/t/w").asleep(), 2);
+        if is_full {
+            world.apply(&written("name = 'large'", &[("a", "slots = 100")]));
+        }
+        if has_message {
+            let send = Change::Send {
+                to: path("/t/w"),
+                messages: vec![NewMessage::of("work")],
+                asks: None,
+            };
+            world.change(send).unwrap();
+        }
+        let subjects = later_problems(&mut world);
+        let case = format!("message: {has_message}, full: {is_full}, {subjects:?}");
+        assert_eq!(!subjects.is_empty(), has_message && is_full, "{case}");
+        assert!(subjects.iter().all(|subject| subject.starts_with("/t/w")), "{case}");
+    }
 }

@@ -170,3 +170,54 @@ fn the_first_spec_becomes_a_revert_target_only_after_its_tree_was_whole_for_heal
     world.advance(ms(1));
     assert_eq!(good(&world), [1]);
 }
+
+fn kept(world: &World, root: &str) -> Vec<u64> {
+    let rows = report::kept_specs(&world.sim.cluster, &path(root).tree()).unwrap();
+    rows.iter().map(|row| row.number).collect()
+}
+
+#[test]
+fn a_tree_keeps_ten_specs_and_the_eleventh_drops_only_the_oldest_of_that_tree() {
+    let mut world = World::under(RULES, &["n1"]);
+    for keys in ["env.V = 1", "env.V = 2"] {
+        world.apply(&written("name = 'other'", &[("a", keys)]));
+    }
+    (1..=10).for_each(|version| deploy(&mut world, version, ""));
+    assert_eq!(kept(&world, "/t"), Vec::from_iter(1..=10));
+    deploy(&mut world, 11, "");
+    assert_eq!(kept(&world, "/t"), Vec::from_iter(2..=11));
+    assert_eq!(kept(&world, "/other"), [1, 2]);
+}
+
+#[test]
+fn a_full_history_drops_an_earlier_good_spec_but_never_the_last_one() {
+    let mut world = World::under(RULES, &["n1"]);
+    (1..=2).for_each(|version| deploy(&mut world, version, ""));
+    (3..=11).for_each(|version| deploy_broken(&mut world, version));
+    assert_eq!(kept(&world, "/t"), Vec::from_iter(2..=11));
+    deploy_broken(&mut world, 12);
+    assert_eq!(kept(&world, "/t"), [2, 4, 5, 6, 7, 8, 9, 10, 11, 12]);
+}
+
+#[test]
+fn after_a_revert_a_full_history_keeps_both_the_restored_spec_and_the_newest_good_one() {
+    let mut world = World::under(RULES, &["n1"]);
+    (1..=3).for_each(|version| deploy(&mut world, version, ""));
+    revert(&mut world, Some(1));
+    (4..=12).for_each(|version| deploy_broken(&mut world, version));
+    assert_eq!(kept(&world, "/t"), [1, 3, 5, 6, 7, 8, 9, 10, 11, 12]);
+}
+
+#[test]
+fn deleting_a_tree_drops_only_its_own_specs() {
+    let mut world = World::under(RULES, &["n1"]);
+    for version in 1..=2 {
+        world.apply(&written("name = 'other'", &[("a", &format!("env.V = {version}"))]));
+        deploy(&mut world, version, "");
+    }
+    world.change(Change::Delete(path("/t").tree())).unwrap();
+    world.settle();
+    assert_eq!(kept(&world, "/other"), [1, 2]);
+    deploy(&mut world, 3, "");
+    assert_eq!(kept(&world, "/t"), [1]);
+}

@@ -1,9 +1,12 @@
 //! Tests the steps by which a message is found to kill nodes.
 
 use pando_protocol::ids::NodeName;
-use pando_protocol::mail::{DeathKind, Treatment};
+use pando_protocol::mail::{DeathKind, NewMessage, Readiness, Treatment};
 use pando_protocol::message::MailChanged;
+use pando_rules_harness::rules::specs::{path, written};
+use pando_rules_harness::rules::world::World;
 use pando_supervision::mail::State;
+use pando_supervision::{Command, RULES};
 
 use super::attempts::{crash_on, pool, wait_for};
 use super::handlers::secs;
@@ -72,6 +75,94 @@ fn the_pause_before_a_repeated_trial_begins_at_6_to_16_seconds_and_grows_to_at_m
         assert!((secs(6)..=secs(most)).contains(&(until - story.sim.now)), "{pauses:?}");
     }
     assert!(pauses.iter().any(|pause| *pause > secs(86)), "{pauses:?}");
+}
+
+/// The only message has just been lost with the node of its trial.
+fn after_a_lost_trial(lease: Duration) -> (Story, NodeName) {
+    let mut story = pool(1, |mailbox| mailbox.max_node_losses = 2);
+    story.sim.step(Command::NoteLease(lease)).unwrap();
+    story.send(1);
+    lose_holder(&mut story, 1);
+    let lost = lose_holder(&mut story, 1);
+    (story, lost)
+}
+
+#[test]
+fn with_a_lease_above_two_seconds_the_verdict_takes_one_and_a_half_leases() {
+    for (lease, verdict) in [(1, 3_000), (2, 3_000), (3, 4_500), (20, 30_000)] {
+        let (mut story, _) = after_a_lost_trial(secs(lease));
+        story.advance(ms(verdict - 1));
+        assert_eq!(story.row().dead, 0, "a lease of {lease} s");
+        story.advance(ms(1));
+        assert_eq!(story.dead(), [1], "a lease of {lease} s");
+    }
+}
+
+#[test]
+fn with_a_lease_above_two_seconds_the_pause_before_a_repeated_trial_grows() {
+    let pause = |lease| {
+        let (mut story, lost) = after_a_lost_trial(secs(lease));
+        let other = story.sim.machines.keys().find(|node| **node != lost).unwrap().clone();
+        story.lose(&other);
+        story.join(&other);
+        wait_for(&mut story, 1)
+    };
+    let [short, usual, longer, long] = [1, 2, 3, 20].map(pause);
+    assert_eq!(short, usual);
+    assert_eq!(longer, usual + secs(3));
+    assert!((secs(60)..=secs(100)).contains(&long), "{long:?}");
+}
+
+fn connect_workers(world: &mut World) {
+    world.settle();
+    for worker in ["/t/a", "/t/b"] {
+        let run = world.run(worker).unwrap().clone();
+        let ready = Observation::WorkerReady {
+            path: path(worker),
+            incarnation: run.incarnation,
+            readiness: Readiness {
+                starts: true,
+                prefetch: 4,
+            },
+        };
+        world.say(run.node.as_str(), ready);
+    }
+}
+
+#[test]
+fn a_mailbox_stops_emptying_a_node_for_a_trial_once_the_trial_of_another_mailbox_has_taken_it() {
+    let change = |world: &mut World, change| {
+        world.change(change).unwrap();
+        world.settle();
+    };
+    let send = |to| Change::Send {
+        to: path(to),
+        messages: vec![NewMessage::of("work")],
+        asks: None,
+    };
+    let in_flight =
+        |world: &World| ["/t/a", "/t/b"].map(|at| world.sim.cluster.mailbox(&path(at)).unwrap().in_flight());
+    for (rules, of_b) in [(9, 1), (RULES, 2)] {
+        let mut world = World::under(rules, &["n1"]);
+        let worker = "mailbox = { max_node_losses = 2, prefetch = 4 }";
+        world.apply(&written("edition = 3\nname = 't'", &[("a", worker), ("b", worker)]));
+        connect_workers(&mut world);
+        change(&mut world, send("/t/a"));
+        change(&mut world, send("/t/b"));
+        world.join("n2", 100, &[]);
+        world.lose("n1");
+        connect_workers(&mut world);
+        change(&mut world, Change::Pause(path("/t/a")));
+        // This message begins before the trial of /t/b is due. The next one waits, so that the node gets empty.
+        change(&mut world, send("/t/b"));
+        world.advance(secs(2));
+        change(&mut world, send("/t/b"));
+        assert_eq!(in_flight(&world), [0, 1], "rules {rules}");
+        // The older rules forget a delivery here, which the checks would report.
+        world.sim.skips_checks = rules < RULES;
+        change(&mut world, Change::Resume(path("/t/a")));
+        assert_eq!(in_flight(&world), [1, of_b], "rules {rules}");
+    }
 }
 
 #[test]
