@@ -225,6 +225,18 @@ fn a_group_leaves_the_node_that_gives_its_first_member_back() {
     assert_eq!([A, "/t/b"].map(|child| world.node_of(child).unwrap()), ["n2", "n2"]);
 }
 
+#[test]
+fn a_group_of_which_nothing_runs_leaves_the_node_that_gives_it_back_although_all_nodes_are_avoided() {
+    let mut world = World::under(RULES, &["n1", "n2"]);
+    report_disk(&mut world, "n1");
+    report_disk(&mut world, "n2");
+    let group = written("name = 't'\nstrategy = 'one_for_all'", &[("a", ""), ("b", "")]);
+    world.change(Change::Apply(group)).unwrap();
+    assert_eq!(give_back(&mut world, A), "n1");
+    world.settle();
+    assert_eq!([A, "/t/b"].map(|child| world.node_of(child).unwrap()), ["n2", "n2"]);
+}
+
 /// Lets n1 work until the child has a new run that has not started.
 fn await_next_run(world: &mut World, text: &str) {
     let node = "n1".parse().unwrap();

@@ -564,6 +564,10 @@ pub const FINISH_BEFORE_STOP: RuleChange = RuleChange(RULES_10);
 /// A mailbox no longer empties a node for a trial once the trial of another mailbox has taken that node.
 pub(crate) const TRIAL_FREES_OTHER_MAILBOXES: RuleChange = RuleChange(RULES_10);
 
+/// If a node gives back a colocated child and none of its siblings runs, they may all move to an avoided node.
+/// Before, they stayed after an outage, because all nodes are avoided then.
+pub(crate) const IDLE_SIBLINGS_LEAVE: RuleChange = RuleChange(RULES_10);
+
 impl RuleChange {
     /// The first version of the rules that has this change.
     pub fn version(self) -> u32 {

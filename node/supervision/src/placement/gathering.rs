@@ -15,6 +15,7 @@ use crate::state::groups::{is_apart, is_taken_down_with, restarting_with};
 use crate::state::queries::{free, goes_on, has_its_last_run, is_to_run};
 use crate::state::subtree::entries_within;
 use crate::state::transition::Transition;
+use crate::versions::IDLE_SIBLINGS_LEAVE;
 
 impl Transition<'_> {
     /// Records the colocated supervisors of a tree whose children run on different nodes after a change of the spec.
@@ -117,8 +118,8 @@ impl<'a> ColocatedSet<'a> {
         Some((name.clone(), node.current?))
     }
 
-    /// The best node that is not avoided and can take all these colocated processes now. There is none if one of them
-    /// has filled a disk.
+    /// The best node that can take all these colocated processes now. It must not be avoided, unless the move would stop
+    /// no run. There is none if one of them has filled a disk.
     pub fn healthy_destination(&self) -> Option<(NodeName, SessionId)> {
         let mut fillers = self
             .cluster
@@ -129,11 +130,12 @@ impl<'a> ColocatedSet<'a> {
             return None;
         }
         let all: Vec<&Process> = self.needing.iter().map(|(_, process)| *process).collect();
+        let stops_nothing = self.running.is_empty() && self.cluster.follows(IDLE_SIBLINGS_LEAVE);
         let healthy = self
             .cluster
             .nodes
             .iter()
-            .filter(|(_, node)| !node.is_avoided(self.cluster.head.now));
+            .filter(|(_, node)| stops_nothing || !node.is_avoided(self.cluster.head.now));
         let fitting = healthy.filter(|(name, node)| self.obstacle(name, node).is_none());
         let (name, node) = fitting
             .min_by_key(|(name, node)| (self.lacks_port_on(name), rank(self.cluster, name, node, &all, (0, 0))))?;
