@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pando_protocol::ids::SessionId;
-use pando_protocol::mail::DeathKind;
+use pando_protocol::ids::{NodeName, SessionId};
+use pando_protocol::mail::{AttemptEnd, DeathKind};
 use pando_supervision::Cluster;
 use pando_supervision::mail::Mailbox;
 
@@ -25,6 +25,8 @@ pub struct MailHistory {
     holders: BTreeMap<u64, BTreeSet<SessionId>>,
     /// The sessions of the last state, if that had rules without node checks.
     without_node_checks: BTreeSet<SessionId>,
+    /// The current sessions of the last state.
+    sessions: BTreeMap<NodeName, SessionId>,
 }
 
 impl MailHistory {
@@ -51,6 +53,7 @@ impl MailHistory {
             }
         }
         self.note_unseen_holders(cluster);
+        self.note_instant_losses(cluster);
         for (name, kind) in dead_letters(cluster) {
             let crashes = truth.poisonings.get(&name).copied().unwrap_or(0);
             let holders = self
@@ -71,6 +74,29 @@ impl MailHistory {
             if !is_allowed {
                 let details = format!("{name} died of {kind:?} after {crashes} crashes and {losses} node losses");
                 violate("messages die only by the rule", details);
+            }
+        }
+    }
+
+    /// One entry can deliver a message and end the session that gets it. Only the message's last attempt shows that.
+    fn note_instant_losses(&mut self, cluster: &Cluster) {
+        let current = cluster
+            .nodes
+            .iter()
+            .filter_map(|(name, node)| Some((name.clone(), node.current?)));
+        let mut ended = std::mem::replace(&mut self.sessions, current.collect());
+        ended.retain(|name, id| self.sessions.get(name) != Some(id));
+        for (number, message) in basic_mailbox(cluster).flat_map(|mailbox| mailbox.messages.iter()) {
+            let last = message
+                .failure_record
+                .as_ref()
+                .and_then(|record| record.attempts.last());
+            if let Some(attempt) = last
+                && attempt.how == AttemptEnd::NodeLost
+                && attempt.began == attempt.ended
+                && let Some(id) = ended.get(&attempt.node)
+            {
+                self.holders.entry(number.to_owned()).or_default().insert(*id);
             }
         }
     }
