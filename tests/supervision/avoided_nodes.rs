@@ -225,8 +225,8 @@ fn a_group_leaves_the_node_that_gives_its_first_member_back() {
     assert_eq!([A, "/t/b"].map(|child| world.node_of(child).unwrap()), ["n2", "n2"]);
 }
 
-#[test]
-fn a_group_of_which_nothing_runs_leaves_the_node_that_gives_it_back_although_all_nodes_are_avoided() {
+/// Another story for the recorded logs.
+pub fn story_of_an_idle_group() -> Vec<(pando_supervision::Stamp, Command)> {
     let mut world = World::under(RULES, &["n1", "n2"]);
     report_disk(&mut world, "n1");
     report_disk(&mut world, "n2");
@@ -235,6 +235,12 @@ fn a_group_of_which_nothing_runs_leaves_the_node_that_gives_it_back_although_all
     assert_eq!(give_back(&mut world, A), "n1");
     world.settle();
     assert_eq!([A, "/t/b"].map(|child| world.node_of(child).unwrap()), ["n2", "n2"]);
+    world.sim.log
+}
+
+#[test]
+fn a_group_of_which_nothing_runs_leaves_the_node_that_gives_it_back_although_all_nodes_are_avoided() {
+    story_of_an_idle_group();
 }
 
 /// Lets n1 work until the child has a new run that has not started.

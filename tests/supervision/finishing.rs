@@ -175,6 +175,18 @@ fn an_upgrade_in_place_lets_a_worker_finish() {
 }
 
 #[test]
+fn an_upgrade_in_place_stops_no_child_without_a_mailbox() {
+    let mut world = running(&spec(&[("web", "")]));
+    let run = world.run("/t/web").unwrap().clone();
+    let stopping = Observation::Stopping {
+        path: path("/t/web"),
+        incarnation: run.incarnation,
+    };
+    world.say(run.node.as_str(), stopping);
+    assert_eq!(world.run("/t/web"), Some(&run));
+}
+
+#[test]
 fn a_prompt_stop_never_waits_and_ends_a_wait_that_is_under_way() {
     let stops: [fn(&mut World); 6] = [
         |world| world.stop("/t/w/0"),

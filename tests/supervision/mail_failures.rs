@@ -17,7 +17,7 @@ mod edition_2;
 mod good_messages;
 mod handlers;
 pub mod new_versions;
-mod node_losses;
+pub mod node_losses;
 pub mod outages;
 mod recovery;
 mod sick_restarts;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::mail::Word;
-use pando_protocol::message::DifferenceKind;
+use pando_protocol::message::{Change, DifferenceKind};
 use pando_protocol::spec::DeliveryRate;
 use pando_rules_harness::rules::replay::restore;
 use pando_rules_harness::rules::specs::{ms, path};
@@ -11,7 +11,7 @@ use pando_rules_harness::rules::world::World;
 use pando_supervision::{Command, Stamp, apply, report};
 
 use super::backups::{restored, restored_tree};
-use super::sleep::{POOL, answer, awake, finish, holds, mailbox, pool, rested, send};
+use super::sleep::{POOL, answer, awake, change, finish, holds, mailbox, pool, rested, send};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -151,6 +151,22 @@ fn a_node_check_is_no_delivery_and_keeps_the_turn_of_its_message() {
     assert_eq!((mailbox(&world).in_flight(), holds(&world, holder).len()), (1, 1));
     world.advance(ms(100));
     assert_eq!(mailbox(&world).in_flight(), 2);
+}
+
+#[test]
+fn a_message_whose_node_check_returns_after_a_pause_is_not_delivered() {
+    let mut world = with_rate("1/s");
+    send(&mut world, 1);
+    world.lose(&world.node_of("/t/w/0").unwrap());
+    world.advance(ms(5_000));
+    let holder = (0..8).find(|index| !holds(&world, *index).is_empty()).unwrap();
+    let check = holds(&world, holder);
+    change(&mut world, Change::Pause(path(POOL)));
+    answer(&mut world, holder, &check, &Word::Untouched);
+    assert_eq!(mailbox(&world).in_flight(), 0);
+    change(&mut world, Change::Resume(path(POOL)));
+    world.advance(ms(1_000));
+    assert_eq!(mailbox(&world).in_flight(), 1);
 }
 
 #[test]

@@ -31,11 +31,14 @@ type Log = Vec<(Stamp, Command)>;
 type Story = fn() -> Log;
 
 /// What is recorded of the newest version.
-const STORIES: [(&str, Story); 29] = [
+const STORIES: [(&str, Story); 32] = [
     ("finishing", crate::finishing::story),
     ("fixed_ports", crate::fixed_ports::story),
     ("good_specs", crate::good_specs::story),
     ("avoided_nodes", crate::avoided_nodes::story),
+    ("idle_group", crate::avoided_nodes::story_of_an_idle_group),
+    ("sleep", crate::sleep::story),
+    ("trials", crate::mail_failures::node_losses::story),
     ("trees", trees),
     ("groups", groups),
     ("losses", losses),

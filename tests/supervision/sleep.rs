@@ -98,6 +98,19 @@ fn fail(world: &mut World, index: u32) {
     answer(world, index, &holds(world, index), &Word::Failed { error });
 }
 
+/// The story for the recorded logs: a pool with a rate wakes for a backlog, and sleeps again.
+pub fn story() -> Vec<(pando_supervision::Stamp, Command)> {
+    let mut world = rested("mailbox = { prefetch = 1, rate = '2/s' }\nsleep = {}");
+    send(&mut world, 4);
+    world.advance(ms(5_000));
+    let busy = awake(&world);
+    assert!(busy.len() > 1, "{busy:?}");
+    busy.into_iter().for_each(|index| finish(&mut world, index));
+    world.advance(2 * MINUTE);
+    assert_eq!(awake(&world), [0; 0]);
+    world.sim.log
+}
+
 /// Runs for this long, while each run of the pool crashes as soon as it exists. Returns the most awake workers.
 fn crash_for(world: &mut World, time: Duration, is_broken: impl Fn(&World, &str) -> bool) -> usize {
     let (end, mut most) = (world.sim.now + time, 0);

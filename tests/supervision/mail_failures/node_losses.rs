@@ -129,8 +129,8 @@ fn connect_workers(world: &mut World) {
     }
 }
 
-#[test]
-fn a_mailbox_stops_emptying_a_node_for_a_trial_once_the_trial_of_another_mailbox_has_taken_it() {
+/// Two mailboxes want the same node for a trial, and `/t/a` takes it.
+fn competing_trials(rules: u32) -> World {
     let change = |world: &mut World, change| {
         world.change(change).unwrap();
         world.settle();
@@ -140,29 +140,40 @@ fn a_mailbox_stops_emptying_a_node_for_a_trial_once_the_trial_of_another_mailbox
         messages: vec![NewMessage::of("work")],
         asks: None,
     };
-    let in_flight =
-        |world: &World| ["/t/a", "/t/b"].map(|at| world.sim.cluster.mailbox(&path(at)).unwrap().in_flight());
-    for (rules, of_b) in [(9, 1), (RULES, 2)] {
-        let mut world = World::under(rules, &["n1"]);
-        let worker = "mailbox = { max_node_losses = 2, prefetch = 4 }";
-        world.apply(&written("edition = 3\nname = 't'", &[("a", worker), ("b", worker)]));
-        connect_workers(&mut world);
-        change(&mut world, send("/t/a"));
-        change(&mut world, send("/t/b"));
-        world.join("n2", 100, &[]);
-        world.lose("n1");
-        connect_workers(&mut world);
-        change(&mut world, Change::Pause(path("/t/a")));
-        // This message begins before the trial of /t/b is due. The next one waits, so that the node gets empty.
-        change(&mut world, send("/t/b"));
-        world.advance(secs(2));
-        change(&mut world, send("/t/b"));
-        assert_eq!(in_flight(&world), [0, 1], "rules {rules}");
-        // The older rules forget a delivery here, which the checks would report.
-        world.sim.skips_checks = rules < RULES;
-        change(&mut world, Change::Resume(path("/t/a")));
-        assert_eq!(in_flight(&world), [1, of_b], "rules {rules}");
-    }
+    let mut world = World::under(rules, &["n1"]);
+    let worker = "mailbox = { max_node_losses = 2, prefetch = 4 }";
+    world.apply(&written("edition = 3\nname = 't'", &[("a", worker), ("b", worker)]));
+    connect_workers(&mut world);
+    change(&mut world, send("/t/a"));
+    change(&mut world, send("/t/b"));
+    world.join("n2", 100, &[]);
+    world.lose("n1");
+    connect_workers(&mut world);
+    change(&mut world, Change::Pause(path("/t/a")));
+    // This message begins before the trial of /t/b is due. The next one waits, so that the node gets empty.
+    change(&mut world, send("/t/b"));
+    world.advance(secs(2));
+    change(&mut world, send("/t/b"));
+    assert_eq!(in_flight_of_both(&world), [0, 1], "rules {rules}");
+    // The older rules forget a delivery here, which the checks would report.
+    world.sim.skips_checks = rules < RULES;
+    change(&mut world, Change::Resume(path("/t/a")));
+    world
+}
+
+fn in_flight_of_both(world: &World) -> [u64; 2] {
+    ["/t/a", "/t/b"].map(|at| world.sim.cluster.mailbox(&path(at)).unwrap().in_flight())
+}
+
+/// The story for the recorded logs.
+pub fn story() -> Vec<(pando_supervision::Stamp, Command)> {
+    competing_trials(RULES).sim.log
+}
+
+#[test]
+fn a_mailbox_stops_emptying_a_node_for_a_trial_once_the_trial_of_another_mailbox_has_taken_it() {
+    assert_eq!(in_flight_of_both(&competing_trials(RULES)), [1, 2]);
+    assert_eq!(in_flight_of_both(&competing_trials(9)), [1, 1]);
 }
 
 #[test]
