@@ -262,7 +262,7 @@ async fn an_apply_waits_until_the_node_has_installed_the_files_that_are_reloaded
     let spec = "name = 't'\n[[children]]\nid = 'c'\ncommand = ['sleep', '600']\nreload_signal = 'SIGCONT'\n\
                 files = [{ from = 'settings', reload = true }]\n";
     let project = Project::with(&[("pando.toml", spec), ("settings", "1")]);
-    let cluster = one_node().await;
+    let mut cluster = one_node().await;
     project.apply(&cluster).with_code(0);
     let installed = PathBuf::from(format!("/proc/{}/cwd/settings", cluster.row("/t/c").await.pid.unwrap()));
 
@@ -270,8 +270,9 @@ async fn an_apply_waits_until_the_node_has_installed_the_files_that_are_reloaded
     project.apply(&cluster).with_code(0);
     assert_eq!(fs::read_to_string(&installed).unwrap(), "2");
 
-    fs::remove_file(&installed).unwrap();
-    fs::create_dir_all(installed.join("in-the-way")).unwrap();
+    let work = cluster.node("n1").data().join("work");
+    fs::rename(&work, work.with_extension("away")).unwrap();
+    fs::write(&work, "a file in the place of the working folders").unwrap();
     project.write("settings", "3");
     let ran = project.on(&cluster, "apply --wait --timeout 5s").with_code(1);
     assert!(ran.stderr.contains("new files are not installed for /t/c"), "{ran:?}");

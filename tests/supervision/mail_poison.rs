@@ -245,6 +245,26 @@ fn dead_letters_are_kept_and_inspection_does_not_change_them() {
 }
 
 #[test]
+fn a_redrive_at_four_per_second_returns_a_letter_every_quarter_second() {
+    let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.max_attempts = Attempts::Limited(1));
+    story.send(2);
+    for number in [1, 2] {
+        story.say(number, Word::Failed { error: "broken".into() });
+    }
+    assert_eq!(story.dead(), [1, 2]);
+    let redrive = Change::Redrive {
+        from: at(),
+        letters: Letters::default(),
+        rate: Some(4),
+    };
+    story.change(redrive).unwrap();
+    story.advance(Duration::from_millis(249));
+    assert_eq!(story.row().delayed, 1);
+    story.advance(Duration::from_millis(1));
+    assert_eq!(story.row().delayed, 0);
+}
+
+#[test]
 fn redriven_letters_return_at_the_given_rate_and_the_others_stay_dead() {
     let mut story = Story::new(&["n1"], 1, |mailbox| {
         mailbox.max_attempts = Attempts::Limited(2);
