@@ -264,6 +264,7 @@ fn messages_between_nodes(golden: &mut Golden) {
             limit: Duration::from_millis(50),
         }),
         PeerCall::Padding(vec![0, 0].into()),
+        PeerCall::Sample(NodeSample(vec![(Metric::Awake, Some("/t".parse().unwrap()), 8)])),
     ];
     golden.values("PeerCall", &calls);
     // The test `wire` has samples of everything in a spec, so these calls are compared without a survey.
