@@ -106,7 +106,7 @@ impl Availability {
                 };
             }
             let (voters, votes) = (
-                Vec::from_iter((0..machines.len()).filter(|index| machines[*index].votes())),
+                Vec::from_iter((0..machines.len()).filter(|index| machines[*index].has_committed_vote())),
                 &self.votes,
             );
             let reaches = |one: usize, other: usize| machines[other].is_active() && shared.network.connects(one, other);

@@ -10,7 +10,7 @@ use clap::Parser;
 use pando_node::config::{Arguments, Config};
 use pando_node::handover::Inheritance;
 use pando_node::node::{NodeEnd, StartedNode};
-use pando_node_consensus::control::Control;
+use pando_node_consensus::control::{Control, members_of};
 use pando_node_consensus::sessions::LeaseGrowth;
 use pando_node_runner::HandoverControl;
 use pando_node_runner::children::Machine as _;
@@ -189,6 +189,17 @@ impl Machine {
     pub fn votes(&self) -> bool {
         self.control()
             .is_some_and(|control| control.votes() && control.published.borrow().applied.is_some())
+    }
+
+    /// Whether its node has a vote that the other voters have committed. Until then, a voter that has lost its data
+    /// cannot stand in for another one.
+    pub fn has_committed_vote(&self) -> bool {
+        let is_listed_as_learner = |control: &Control| {
+            let members = members_of(&control.published.borrow().membership);
+            let mut members = members.iter().flat_map(|all| &all.members);
+            members.any(|member| member.name == *self.name() && !member.votes)
+        };
+        self.votes() && !self.control().is_some_and(is_listed_as_learner)
     }
 
     /// Whether its node has a vote, or was one of the first voters.

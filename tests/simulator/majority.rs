@@ -71,7 +71,7 @@ impl Majority {
             // A large message needs hundreds of time slices.
             let keeps_up = starved_ms == 0 || (starved_ms < STARVED_MS && shared.now >= self.large_until);
             let works = leads
-                && machine.votes()
+                && machine.has_committed_vote()
                 && machine.gets_processor_time()
                 && keeps_up
                 && disk.takes_writes()
