@@ -270,7 +270,7 @@ mod tests {
             node: node.map(|node| node.parse().unwrap()),
             incarnation: node.map(|_| Incarnation(7)),
             in_flight: u64::from(node.is_some()),
-            prefetch: 16,
+            prefetch: if node.is_some() { 16 } else { 0 },
             done: 492,
             streak: 0,
             sick: false,
