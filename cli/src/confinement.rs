@@ -19,14 +19,7 @@ type Child<'s> = (Path, &'s ProcessSpec);
 
 /// Prints the warnings about a spec that is applied or compared.
 pub async fn warn(connection: &Connection, spec: &TreeSpec, differences: &[Difference]) {
-    let children = Vec::from_iter(
-        spec.children()
-            .into_iter()
-            .filter_map(|(path, child)| match &child.work {
-                Work::Process(process) | Work::Pool(Pool { process, .. }) => Some((path, &**process)),
-                Work::Supervisor(_) => None,
-            }),
-    );
+    let children = children_of(spec);
     let changes_home = differences.iter().any(|one| has_key(one, CHANGED_HOME));
     if !changes_home && children.iter().all(|(_, spec)| spec.confine == Confine::Never) {
         return;
@@ -37,10 +30,26 @@ pub async fn warn(connection: &Connection, spec: &TreeSpec, differences: &[Diffe
     let mut warnings = about_nodes(&children, &nodes);
     warnings.extend(about_placement(&children, &nodes));
     warnings.extend(about_homes(&children, differences, &nodes));
-    warnings.extend(about_staying(&children, differences));
     for warning in warnings {
         stderr::eprint_message(format_args!("pando: warning: {}", one_line(&warning)));
     }
+}
+
+/// Says how to postpone the restart of a database. After an apply, this advice would only cause a second restart.
+pub fn advise_postponing(spec: &TreeSpec, differences: &[Difference]) {
+    if let Some(warning) = about_staying(&children_of(spec), differences) {
+        stderr::eprint_message(format_args!("pando: warning: {}", one_line(&warning)));
+    }
+}
+
+fn children_of(spec: &TreeSpec) -> Vec<Child<'_>> {
+    let children = spec.children().into_iter();
+    children
+        .filter_map(|(path, child)| match &child.work {
+            Work::Process(process) | Work::Pool(Pool { process, .. }) => Some((path, &**process)),
+            Work::Supervisor(_) => None,
+        })
+        .collect()
 }
 
 /// One warning for each shortcoming, with all nodes that have it.

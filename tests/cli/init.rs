@@ -251,9 +251,21 @@ async fn an_apply_fails_if_the_running_version_does_not_pass_its_new_check() {
     project.edit_spec("www.example.com", "blog.test");
     let ran = project.apply(&cluster).with_code(1);
     assert!(ran.stderr.contains("now fails with HTTP 500"), "{ran:?}");
+    assert!(ran.stderr.contains("readiness check fails for /my-shop/web"), "{ran:?}");
+    let again = project.apply(&cluster).with_code(1);
     assert!(
-        ran.stderr.contains("new readiness check fails for /my-shop/web"),
-        "{ran:?}"
+        again.stderr.contains("readiness check fails for /my-shop/web"),
+        "{again:?}"
+    );
+
+    project.edit_spec("ready.headers =", "ready.every = 'never'\nready.headers =");
+    project.edit_spec("blog.test", "other.test");
+    let untried = project.apply(&cluster).with_code(0);
+    assert!(
+        untried
+            .stderr
+            .contains("no result of the new readiness check of /my-shop/web"),
+        "{untried:?}"
     );
 }
 
@@ -274,8 +286,10 @@ async fn an_apply_waits_until_the_node_has_installed_the_files_that_are_reloaded
     fs::rename(&work, work.with_extension("away")).unwrap();
     fs::write(&work, "a file in the place of the working folders").unwrap();
     project.write("settings", "3");
-    let ran = project.on(&cluster, "apply --wait --timeout 5s").with_code(1);
-    assert!(ran.stderr.contains("new files are not installed for /t/c"), "{ran:?}");
+    for _first_and_repeated in 0..2 {
+        let ran = project.on(&cluster, "apply --wait --timeout 5s").with_code(1);
+        assert!(ran.stderr.contains("new files are not installed for /t/c"), "{ran:?}");
+    }
 }
 
 #[tokio::test]

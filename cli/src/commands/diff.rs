@@ -122,6 +122,7 @@ pub async fn show_differences(
     left_data::warn(&read.value);
     warn_about_labels(connection, &spec).await;
     confinement::warn(connection, &spec, &read.value).await;
+    confinement::advise_postponing(&spec, &read.value);
     reading.judge(&unconfirmed.unwrap_or(read.view)).map(|()| differs)
 }
 

@@ -101,9 +101,9 @@ impl ChangeWait<'_> {
         } else {
             Instant::now()
         };
-        unrestarted::await_files(self.connection, &root, changed, since, self.limit.time()).await?;
-        let failing = unchecked::note(self.connection, spec, &root, &settled).await;
-        unrestarted::ensure_new_checks_pass(changed, failing)?;
+        unrestarted::await_files(self.connection, spec, since, self.limit.time()).await?;
+        let passes = unchecked::note(self.connection, spec, &root, &settled).await;
+        unrestarted::ensure_new_checks_pass(changed, &passes)?;
         output::emit(&super::describe_whole(self.connection, &root, &settled).await)
     }
 

@@ -27,14 +27,14 @@ pub async fn look_up(connection: &Connection, path: &Path, settled: &Settled) {
 }
 
 /// Names the children at and below `path` that have no readiness check or one that proves little, and the services that
-/// a node cannot serve. Returns the children whose HTTP check has failed last.
-pub async fn note(connection: &Connection, spec: &TreeSpec, path: &Path, settled: &Settled) -> Vec<Path> {
+/// a node cannot serve. Returns whether each HTTP check has passed last, if its status is known.
+pub async fn note(connection: &Connection, spec: &TreeSpec, path: &Path, settled: &Settled) -> BTreeMap<Path, bool> {
     note_unserved(connection, spec, path).await;
     if settled.ready == 0 {
-        return Vec::new();
+        return BTreeMap::new();
     }
     let awaited = awaited_children(spec, path);
-    let failing = note_statuses(connection, &awaited, path).await;
+    let results = note_statuses(connection, &awaited, path).await;
     // A job proves itself by its exit code, and a worker says when it is ready.
     let unchecked = awaited
         .into_iter()
@@ -46,7 +46,7 @@ pub async fn note(connection: &Connection, spec: &TreeSpec, path: &Path, settled
             output::first_paths(&children)
         ));
     }
-    failing
+    results
 }
 
 async fn note_unserved(connection: &Connection, spec: &TreeSpec, path: &Path) {
@@ -71,13 +71,13 @@ async fn note_unserved(connection: &Connection, spec: &TreeSpec, path: &Path) {
 }
 
 /// Warns of each HTTP check whose last answer was no success. A framework may give such an answer before it runs any
-/// code of the application. Returns the children whose check does not accept that answer.
-async fn note_statuses(connection: &Connection, awaited: &[(Path, &ProcessSpec)], path: &Path) -> Vec<Path> {
+/// code of the application. Returns whether each check accepts its answer.
+async fn note_statuses(connection: &Connection, awaited: &[(Path, &ProcessSpec)], path: &Path) -> BTreeMap<Path, bool> {
     let has_http_check =
         |process: &ProcessSpec| matches!(&process.ready, Ready::Network { check, .. } if check.path.is_some());
     let checked = Vec::from_iter(awaited.iter().filter(|(_, process)| has_http_check(process)));
     if checked.is_empty() {
-        return Vec::new();
+        return BTreeMap::new();
     }
     let mut statuses = BTreeMap::new();
     for tries in 1..=STATUS_TRIES {
@@ -99,7 +99,7 @@ async fn note_statuses(connection: &Connection, awaited: &[(Path, &ProcessSpec)]
         }
         tokio::time::sleep(STATUS_PAUSE).await;
     }
-    let mut failing = Vec::new();
+    let mut results = BTreeMap::new();
     for (at, process) in checked {
         let Some(status) = statuses.get(at).copied() else {
             continue;
@@ -107,11 +107,9 @@ async fn note_statuses(connection: &Connection, awaited: &[(Path, &ProcessSpec)]
         if let Some(warning) = status_warning(process, status) {
             stderr::eprint_message(format_args!("pando: warning: the readiness check of {at} {warning}"));
         }
-        if !passes(process, status) {
-            failing.push(at.clone());
-        }
+        results.insert(at.clone(), passes(process, status));
     }
-    failing
+    results
 }
 
 fn passes(process: &ProcessSpec, status: u16) -> bool {
@@ -146,7 +144,7 @@ fn status_warning(process: &ProcessSpec, status: u16) -> Option<String> {
 }
 
 /// The processes and pools that a wait for `path` has waited for.
-fn awaited_children<'s>(spec: &'s TreeSpec, path: &Path) -> Vec<(Path, &'s ProcessSpec)> {
+pub(super) fn awaited_children<'s>(spec: &'s TreeSpec, path: &Path) -> Vec<(Path, &'s ProcessSpec)> {
     let mut found = Vec::new();
     for (at, child) in spec.children() {
         let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else {

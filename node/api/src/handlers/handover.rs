@@ -155,7 +155,9 @@ impl Api {
         let deadline = Instant::now() + SNAPSHOT_LIMIT;
         while control.on_disk.borrow().is_log_long {
             if Instant::now() > deadline {
-                return Err("it has not finished a snapshot: check `pando node disk`, and try again");
+                return Err(
+                    "its log is still too long for a quick start: check `pando node disk`, and try again with less traffic or with --restart",
+                );
             }
             self.children.handover().wait_for("it writes a snapshot".into());
             sleep(POLL_EVERY).await;

@@ -12,6 +12,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::{COMMIT_LIMIT, FileWatch};
 use crate::troubles::TroubleKind;
 
+/// While a deleted snapshot is put back, its only copy is in memory. So that may outlast the limit of the other repairs.
+const PUT_BACK_LIMIT: Duration = Duration::from_secs(25);
+
 impl FileWatch {
     /// Checks and repairs the files for the last time. This fails if it leaves known damage after `limit`. It does nothing
     /// if the cluster has three or more voters.
@@ -35,7 +38,7 @@ impl FileWatch {
                          the node then refuses to start, save what is left with `pando-node backup`"
                     );
                 }
-                _ = timeout_at(deadline, self.put_back_snapshot(deadline)).await;
+                self.put_back_snapshot(deadline).await;
                 sleep(room::RETRY_EVERY).await;
             }
             Ok(())
@@ -44,13 +47,16 @@ impl FileWatch {
 
     /// A deleted snapshot fits into its own space, also if the state has grown since. No other write may take that space.
     async fn put_back_snapshot(&self, deadline: Instant) {
-        let _no_repair = self.report.lock().await;
+        let Ok(_no_repair) = timeout_at(deadline, self.report.lock()).await else {
+            return;
+        };
         let log = self.log.clone();
         let snapshots = self.snapshots.clone();
-        let patience = deadline - Instant::now();
-        let put_back = move || log.while_paused(|| snapshots.put_back_if_deleted(patience));
-        if let Err(error) = DiskThreads::Bulk.run(put_back).await {
-            tracing::warn!(%error, "the deleted snapshot cannot be put back");
+        let put_back = move || log.while_paused(|| snapshots.put_back_if_deleted(PUT_BACK_LIMIT));
+        match timeout(PUT_BACK_LIMIT, DiskThreads::Bulk.run(put_back)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::warn!(%error, "the deleted snapshot cannot be put back"),
+            Err(_) => tracing::warn!(limit = ?PUT_BACK_LIMIT, "the deleted snapshot has not been put back in time"),
         }
     }
 

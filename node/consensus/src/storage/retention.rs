@@ -199,7 +199,7 @@ pub struct OnDisk {
     pub log: u64,
     /// The bytes of the newest snapshot.
     pub snapshot: u64,
-    /// Whether the log has grown by more than [`Limits::snapshot_after_at_most`] since that snapshot.
+    /// Whether the log is long: see [`Limits::allows_long_log`].
     pub is_log_long: bool,
 }
 
@@ -231,7 +231,8 @@ impl Retention {
             self.on_disk.send_replace(OnDisk {
                 log,
                 snapshot: reading.snapshot_bytes,
-                is_log_long: bytes_after(&reading.log, reading.snapshot) > self.limits.snapshot_after_at_most,
+                is_log_long: self.limits.allows_long_log
+                    && bytes_after(&reading.log, reading.snapshot) > self.limits.snapshot_after_at_most,
             });
             let decision = step(&reading, &self.limits);
             if carry_out(&raft, decision).await.is_err() {
