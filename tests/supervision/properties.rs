@@ -10,7 +10,7 @@ use pando_rules_harness::rules::generator;
 use pando_rules_harness::rules::on_demand;
 use pando_rules_harness::rules::recovery;
 use pando_rules_harness::rules::sim::Sim;
-use pando_rules_harness::rules::{jobs, outages, planned, policies, ports, returns, sleep};
+use pando_rules_harness::rules::{finishing, jobs, outages, planned, policies, ports, returns, sleep};
 use pando_supervision::EventKind;
 
 use super::sequence_count::Amount;
@@ -298,6 +298,36 @@ fn seeds_that_once_found_a_bug_in_updates_dependencies_or_planned_work_still_pas
             1_000,
             "the checks took a new spare for a waiting worker that was scaled away",
         ),
+        (
+            on_demand::run,
+            569,
+            "a halted update did not notice the removal of its last old process",
+        ),
+        (
+            finishing::run,
+            93,
+            "a starting group below a stopping supervisor restarted its workers over and over",
+        ),
+        (
+            finishing::run,
+            659,
+            "the checks missed that a retried job avoids the node of its failure",
+        ),
+        (
+            finishing::run,
+            154,
+            "the checks missed that a recovering group reserves slots for its finished children",
+        ),
+        (
+            finishing::run,
+            970,
+            "the checks wanted a turn for a process that had been down and stopped with its group",
+        ),
+        (
+            ports::run,
+            357,
+            "an update without room did not notice that a dependency of a down process was ready",
+        ),
     ] {
         run(seed, COMMANDS).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
     }
@@ -350,7 +380,7 @@ fn random_sequences_with_fixed_ports_break_no_rule_and_heal() {
 
 #[test]
 fn random_sequences_with_finishing_workers_break_no_rule_and_heal() {
-    sequences_reach([EventKind::NodeDrained], pando_rules_harness::rules::finishing::run);
+    sequences_reach([EventKind::NodeDrained], finishing::run);
 }
 
 #[test]

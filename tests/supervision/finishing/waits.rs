@@ -1,5 +1,6 @@
 //! Tests how long a planned stop waits, what ends the wait, and what happens meanwhile.
 
+use pando_protocol::ids::NodeName;
 use pando_protocol::spec::Signal;
 use pando_rules_harness::rules::jobs::{PERIOD, due_command};
 use pando_supervision::{EventKind, mail};
@@ -180,4 +181,29 @@ fn mailboxes_with_a_service_stop_last_and_those_named_in_after_before_them() {
         finish(&mut world, next);
     }
     assert!(is_whole(&world));
+}
+
+#[test]
+fn a_starting_group_does_not_start_a_worker_again_that_has_stopped_first() {
+    let text = "edition = 4\nname = 't'\n\
+        [[children]]\nid = 'g'\nstrategy = 'one_for_all'\n\
+        [[children.children]]\nid = 'a'\ncommand = ['true']\nmailbox = {}\n\
+        [[children.children]]\nid = 'b'\ncommand = ['true']\nmailbox = {}\n\
+        [[children]]\nid = 'web'\ncommand = ['true']";
+    let mut world = running(&spec_file::parse("spec.toml", Format::Toml, text).unwrap());
+    let [first, web] = ["/t/g/a", "/t/web"].map(|child| world.node_of(child).unwrap());
+    world.crash("/t/g/a", 1);
+    world.settle();
+    world.silence(&first);
+    world.silence(&web);
+    world.advance(SECOND);
+    assert!(world.run("/t/g/a").is_some() && world.run("/t/g/b").is_none());
+    world.stop("/t");
+    world.sim.silent.remove(&first.parse::<NodeName>().unwrap());
+    world.advance(SECOND);
+    assert!(
+        world.run("/t/web").is_some(),
+        "the stop still waits for the silent node"
+    );
+    assert!(world.run("/t/g/a").is_none() && world.run("/t/g/b").is_none());
 }

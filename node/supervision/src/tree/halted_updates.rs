@@ -48,6 +48,15 @@ pub(super) fn watch_halted(change: &mut Transition<'_>, scope: &Path) -> Option<
     None
 }
 
+/// Begins to judge the processes of a halted update if its last old process has just been removed.
+pub(super) fn watch_without_old_processes(change: &mut Transition<'_>, scope: &Path) {
+    let queues = &change.cluster.rollouts.queues()[scope];
+    if queues.outdated.is_empty() && is_watched(&change.cluster, scope) {
+        let on_probation = queues.on_probation.iter().map(|(_, path)| path.clone());
+        change.agenda.add_each(FollowUp::AdvanceWaits, on_probation);
+    }
+}
+
 /// Recomputes the stage of a process in a halted update, and lets that update go on if this was the last to pass.
 pub(super) fn look_again(change: &mut Transition<'_>, path: &Path) {
     let mut replacement = change.cluster.rollouts.processes()[path].clone();

@@ -84,6 +84,14 @@ pub(super) fn still_down(cluster: &Cluster, scope: &Path) -> Vec<Path> {
         .collect()
 }
 
+/// Whether a process that was down has kept its old spec, and misses a dependency. It needs no turn once that is ready.
+pub(super) fn is_down_for_dependency(cluster: &Cluster, scope: &Path) -> bool {
+    let outdated = cluster.rollouts.queues()[scope].outdated.iter();
+    let mut down = outdated.take_while(|(is_up, ..)| !is_up).map(|(.., path)| path);
+    cluster.follows(KEEP_OLD_COPIES)
+        && down.any(|path| cluster.rollouts.was_down(path) && cluster.missing_for_update(path).is_some())
+}
+
 pub(super) fn has_healthy_worker(cluster: &Cluster, pool: &Path) -> bool {
     entries_within(&cluster.members, pool).any(|(path, _)| cluster.healthy_run(path).is_some())
 }

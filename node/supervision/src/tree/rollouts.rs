@@ -33,10 +33,12 @@ use crate::state::subtree::{entries_within, upwards, within};
 use crate::state::text::{human, quantity};
 use crate::state::transition::Transition;
 use crate::state::turns::{busy_workers, pool_of};
-use crate::tree::halted_updates::{forgive_relapses, has_failing_old_process, look_again, watch_halted};
+use crate::tree::halted_updates::{
+    forgive_relapses, has_failing_old_process, look_again, watch_halted, watch_without_old_processes,
+};
 use crate::tree::isolation::start_if_wanted;
 use crate::tree::new_workers::{doubts_in_words, is_doubtful_worker, only_rejects};
-use crate::tree::old_copies::{awaits_new_worker, still_down};
+use crate::tree::old_copies::{awaits_new_worker, is_down_for_dependency, still_down};
 use crate::tree::revert::{PoolSizes, revert};
 use crate::tree::rollout_plan::RolloutPlan;
 use crate::tree::sleep::{SleeperTurn, turn_of_sleeper};
@@ -93,6 +95,8 @@ pub(crate) fn begin_rollouts(change: &mut Transition<'_>, root: &Path, plan: Rol
 /// Takes a child out of its rolling update, because the child is being removed. This applies to spawned children and to
 /// the extra workers of `update.extra`.
 pub(crate) fn leave_rollout(change: &mut Transition<'_>, path: &Path) {
+    let stage = change.cluster.rollouts.stage(path);
+    let was_outdated = matches!(stage, Some(ReplacementStage::Outdated { .. }));
     let Some(scope) = change.cluster.records().rollouts.remove_process(path) else {
         return;
     };
@@ -100,6 +104,8 @@ pub(crate) fn leave_rollout(change: &mut Transition<'_>, path: &Path) {
         change.agenda.add(FollowUp::AdvanceWaits(scope));
     } else if change.cluster.rollouts.queues()[&scope].total() == 0 {
         change.cluster.records().rollouts.remove(&scope);
+    } else if was_outdated {
+        watch_without_old_processes(change, &scope);
     }
 }
 
@@ -219,6 +225,9 @@ fn advance(change: &mut Transition<'_>, scope: &Path) -> Option<Duration> {
                 if matches!(sleeper_turn, Some(SleeperTurn::Switch)) {
                     change.mail().sleeper_switched(&next);
                 }
+            }
+            (Some((due, _)), None) if is_down_for_dependency(&change.cluster, scope) => {
+                return Some(due.min(now + RECHECK));
             }
             (Some((due, _)), None) => return Some(due),
             (None, None) => {

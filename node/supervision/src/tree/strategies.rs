@@ -312,7 +312,9 @@ impl Transition<'_> {
     /// to start, this records that the whole group has started.
     fn start_next(&mut self, path: &Path) {
         if let Some(next) = self.find_child(path, Sought::FirstUnsettled) {
-            if is_startable(&self.cluster, &next) {
+            // A worker that stops ahead of the other members would otherwise start and stop over and over.
+            let stops_first = self.cluster.finish_time(&next).is_some() && self.cluster.is_stopped_from_above(&next);
+            if is_startable(&self.cluster, &next) && !stops_first {
                 self.start(&next);
             }
             return;

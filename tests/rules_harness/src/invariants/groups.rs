@@ -83,6 +83,7 @@ pub(super) fn a_group_that_is_not_settled_waits_for_a_member(cluster: &Cluster) 
             Some(Group::Starting) => {
                 let mut children = supervisor.children.iter().map(|id| path.child(id));
                 match children.find(|child| !is_settled(cluster, child)) {
+                    Some(first) if has_stopped_first(cluster, &first) => {}
                     Some(first) if is_startable(cluster, &first) && cluster.awaited_removal(&first).is_none() => {
                         return Err(format!("{path} starts its group, and {first} was not started in order"));
                     }

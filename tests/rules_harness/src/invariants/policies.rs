@@ -122,8 +122,12 @@ pub(super) fn an_update_keeps_its_pace(before: &Cluster, after: &Cluster) -> Res
                 && !is_new_spare(before, after, other)
         });
         // A process that was down when the update began needs no turn, unless it has recovered.
+        let stops_anyway = after
+            .run(path)
+            .is_some_and(|run| matches!(run.stopping, Some(StopReason::Supervisor | StopReason::Group)));
         let has_nothing_to_lose = before.rollouts.was_down(path)
             && (before.healthy_run(path).is_none()
+                || stops_anyway
                 || after
                     .run(path)
                     .is_none_or(|run| run.stage == Stage::Assigned || run.fails_a_check()));

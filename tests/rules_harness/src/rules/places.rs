@@ -295,6 +295,9 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
     if is_sent_there || is_colocated || process.spec.on_every_node || was_tied_to(step, path, chosen) {
         return Ok(()); // The rules had no choice.
     }
+    if has_reserved_for_finished_children(step, path) {
+        return Ok(());
+    }
     let value = |node: &NodeName| {
         step.after
             .nodes
@@ -328,7 +331,7 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
     let has_failed_on = |name: &NodeName| {
         step.after.member(path).is_some_and(|member| {
             let mut causes = member.history.iter().filter_map(|entry| entry.cause.innermost());
-            member.downtime.is_some()
+            (member.downtime.is_some() || step.after.is_retried_forever(path))
                 && causes.any(|cause| cause.class.is_failure() && cause.node.as_ref() == Some(name))
         })
     };
@@ -355,6 +358,27 @@ fn has_no_better_value(step: Step<'_>, path: &Path, siblings: &[&Path]) -> Resul
         }
     }
     Ok(())
+}
+
+/// A recovering group reserves slots for its finished children, and frees them in the same step. So any node may have been full.
+fn has_reserved_for_finished_children(step: Step<'_>, path: &Path) -> bool {
+    let starts =
+        |cluster: &Cluster, at: &Path| cluster.supervisor(at).and_then(|one| one.group()) == Some(&Group::Starting);
+    let is_finished = |at: &Path| {
+        step.after
+            .process(at)
+            .is_some_and(|one| one.phase == ProcessPhase::Down(DownReason::Finished))
+    };
+    std::iter::successors(path.parent(), Path::parent).any(|group| {
+        starts(step.after, &group)
+            && !starts(step.before, &group)
+            && step.after.members[&group].downtime.is_some()
+            && step
+                .after
+                .members
+                .keys()
+                .any(|at| at.is_within(&group) && is_finished(at))
+    })
 }
 
 /// Such a node may have been full in the middle of the step.
