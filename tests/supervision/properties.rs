@@ -324,6 +324,11 @@ fn seeds_that_once_found_a_bug_in_updates_dependencies_or_planned_work_still_pas
             "the checks wanted a turn for a process that had been down and stopped with its group",
         ),
         (
+            planned::run,
+            643,
+            "a drain stopped an unstarted temporary child beside an earlier session over and over",
+        ),
+        (
             ports::run,
             357,
             "an update without room did not notice that a dependency of a down process was ready",

@@ -568,6 +568,10 @@ pub(crate) const TRIAL_FREES_OTHER_MAILBOXES: RuleChange = RuleChange(RULES_10);
 /// Before, they stayed after an outage, because all nodes are avoided then.
 pub(crate) const IDLE_SIBLINGS_LEAVE: RuleChange = RuleChange(RULES_10);
 
+/// A drain stops no temporary member of a group while another member may still run in an earlier session of that node.
+/// Before, a colocated one was placed beside that member and stopped again, over and over.
+pub(crate) const OLD_SESSION_HOLDS_TEMPORARY: RuleChange = RuleChange(RULES_10);
+
 impl RuleChange {
     /// The first version of the rules that has this change.
     pub fn version(self) -> u32 {

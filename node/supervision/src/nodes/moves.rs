@@ -27,7 +27,7 @@ use crate::state::transition::Transition;
 use crate::state::turns::{Obstacle, awaited_files, leaves_in_turn, own_obstacle};
 use crate::versions::{
     DRAIN_UNSTARTED_COLOCATED, DRAIN_UNSTARTED_MEMBERS, FETCH_BEFORE_MOVE, FINISH_BEFORE_STOP, INDEXED_PLACEMENT,
-    RESTARTING_TEMPORARY_KEEPS_SLOTS, TAKE_TURNS,
+    OLD_SESSION_HOLDS_TEMPORARY, RESTARTING_TEMPORARY_KEEPS_SLOTS, TAKE_TURNS,
 };
 
 impl Transition<'_> {
@@ -567,7 +567,8 @@ fn left_of(cluster: &Cluster, group: &Path) -> BTreeSet<NodeName> {
             (None, _) => return None,
         };
         let known = cluster.nodes.get(node)?;
-        (known.drained && known.current == Some(session)).then(|| node.clone())
+        let is_there = known.current == Some(session) || cluster.follows(OLD_SESSION_HOLDS_TEMPORARY);
+        (known.drained && is_there).then(|| node.clone())
     };
     lasting.filter_map(stays_on).collect()
 }

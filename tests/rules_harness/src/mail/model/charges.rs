@@ -128,6 +128,7 @@ impl MailboxModel {
         let entry = self.entry(number);
         (entry.charged, entry.accused) = (entry.charged + 1, true);
         entry.crashes += u32::from(is_crash);
+        entry.has_crashed |= is_crash;
         let charged = entry.charged;
         let is_delayed = !is_crash || self.spec.max_crashes.is_none();
         self.put_back(number, is_delayed.then_some(charged), now);
@@ -264,7 +265,7 @@ impl MailboxModel {
                 continue;
             }
             if suspects.len() == 1 {
-                (entry.suspicion, entry.has_crashed) = (Suspicion::Culprit, true);
+                entry.suspicion = Suspicion::Culprit;
                 self.charge(*number, true, now);
                 self.reach("crashed alone");
             } else {
