@@ -7,7 +7,7 @@ use std::fs;
 use pando_protocol::message::Query;
 use pando_tests::cluster::SOON;
 use pando_tests::wait::wait_until;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use super::super::answers::Answers;
@@ -43,22 +43,10 @@ pub fn remove_old_alerts(folder: &TempDir) {
 
 /// Waits for the problems of these kinds that the release showed.
 pub async fn assert_old_problems(cluster: &DevCluster<'_>, kinds: &[&str]) {
-    let mut problems = shown(cluster.folder, "status.json")[0]["problems"].take();
-    for problem in problems.as_array_mut().unwrap() {
-        // A problem that several workers once had keeps the id of their pool, but only while the node runs.
-        if text_of(problem, "id").starts_with("workers:") {
-            problem["id"] = json!(format!("member:{}", text_of(problem, "subject")));
-        }
-    }
-    let expected = of_kinds(&problems, kinds);
-    let missing = async || {
-        let now = of_kinds(&cluster.client.ask(Query::Problems(None)).await, kinds);
-        expected
-            .iter()
-            .filter(|problem| !now.contains(problem))
-            .collect::<Vec<_>>()
-    };
-    wait_until("these problems", SOON, missing, Vec::is_empty).await;
+    let expected = of_kinds(&shown(cluster.folder, "status.json")[0]["problems"], kinds);
+    let present = async || of_kinds(&cluster.client.ask(Query::Problems(None)).await, kinds);
+    let has_all = |now: &Vec<String>| expected.iter().all(|problem| now.contains(problem));
+    wait_until(&format!("the problems {expected:#?}"), SOON, present, has_all).await;
 }
 
 pub async fn assert_goes_on(cluster: &DevCluster<'_>, set: &str) {
@@ -79,11 +67,19 @@ fn of_kinds(problems: &Value, kinds: &[&str]) -> Vec<String> {
     let rows = problems.as_array().unwrap().iter();
     rows.filter(|row| kinds.contains(&text_of(row, "kind")))
         .map(|row| {
-            ["id", "kind", "subject", "severity"]
-                .map(|key| text_of(row, key))
-                .join(" ")
+            let rest = ["kind", "subject", "severity"].map(|key| text_of(row, key));
+            format!("{} {}", lasting_id(row), rest.join(" "))
         })
         .collect()
+}
+
+/// A worker's problem keeps the id of its pool if the node has seen another worker in trouble at the same time. That
+/// depends on when the node has looked, for example while the other workers still waited for their nodes to start.
+fn lasting_id(problem: &Value) -> String {
+    match text_of(problem, "id") {
+        id if id.starts_with("workers:") => format!("member:{}", text_of(problem, "subject")),
+        id => id.to_owned(),
+    }
 }
 
 /// Waits until a file of the child's process in `/proc` contains this text. Returns the row of the child.
