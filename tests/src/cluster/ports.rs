@@ -6,11 +6,13 @@
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self, UnixDatagram};
 use std::sync::{Mutex, PoisonError};
+
+use pando_node_host::transport::fixture::is_free;
 
 /// These ports lie below those of `pando dev`, and below those that Linux lends to outgoing connections.
 const PORTS: Range<u16> = 10_000..20_000;
@@ -46,9 +48,8 @@ impl ClaimedPorts {
     }
 
     fn take(&mut self, host: &str) -> u16 {
-        let is_free = |port: &u16| UdpSocket::bind((host, *port)).is_ok() && TcpListener::bind((host, *port)).is_ok();
         for _ in 0..=MOST_BLOCKS {
-            if let Some(port) = self.left.find(is_free) {
+            if let Some(port) = self.left.find(|port| is_free(host, *port)) {
                 return port;
             }
             self.claim_block();
@@ -81,6 +82,8 @@ impl ClaimedPorts {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::net::{TcpListener, UdpSocket};
+    use std::process::Command;
 
     use super::*;
 
@@ -100,5 +103,17 @@ mod tests {
         let _other = UdpSocket::bind(("127.0.0.1", port)).unwrap();
         claimed.left.start = port;
         assert_ne!(claimed.take("127.0.0.1"), port);
+    }
+
+    #[test]
+    fn a_port_can_be_bound_at_once_while_another_thread_starts_processes() {
+        let starter = std::thread::spawn(|| (0..200).all(|_| Command::new("true").status().unwrap().success()));
+        let mut claimed = ClaimedPorts::new();
+        for _ in 0..BLOCK * 20 {
+            let address = ("127.0.0.1", claimed.take("127.0.0.1"));
+            UdpSocket::bind(address).unwrap();
+            TcpListener::bind(address).unwrap();
+        }
+        assert!(starter.join().unwrap());
     }
 }

@@ -1,6 +1,6 @@
 //! Provides nodes on loopback with certificates of their own, for tests.
 
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
@@ -9,6 +9,7 @@ use pando_protocol::client::certs::Authority;
 use pando_protocol::client::identity::{Identity, Role};
 use pando_protocol::client::quic::{self, Tuning};
 use quinn::Endpoint;
+use rustix::net::{Shutdown, shutdown};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -119,9 +120,22 @@ pub fn reusable_address() -> SocketAddr {
     static NEXT_PORT: AtomicU16 = AtomicU16::new(10_000);
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     let next = || SocketAddr::from(([127, high + 1, middle, low], NEXT_PORT.fetch_add(1, Ordering::Relaxed)));
-    let is_free = |address: &SocketAddr| UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok();
     std::iter::repeat_with(next)
         .take(1_000)
-        .find(is_free)
+        .find(|address| is_free(&address.ip().to_string(), address.port()))
         .expect("a free port on loopback")
+}
+
+/// Whether UDP and TCP can bind this port now.
+///
+/// Another thread may start a process during the check. That process has a copy of each socket until its `exec`, so a socket
+/// that is only closed could keep the port. A shutdown ends the listener in all copies. UDP has no such call, so the check
+/// reads the kernel's tables.
+pub fn is_free(host: &str, port: u16) -> bool {
+    let table = |name: &str| std::fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default();
+    let has_port = |name: &str| table(name).contains(&format!(":{port:04X} "));
+    if has_port("udp") || has_port("udp6") {
+        return false;
+    }
+    TcpListener::bind((host, port)).is_ok_and(|listener| shutdown(listener, Shutdown::Both).is_ok())
 }

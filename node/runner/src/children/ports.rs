@@ -88,7 +88,10 @@ impl RunPorts {
     /// abstract Unix socket that is named after it. Every node on this machine skips a port whose name is taken.
     fn reserve(&mut self) -> io::Result<u16> {
         for _ in 0..OFFERS {
-            let port = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?.local_addr()?.port();
+            let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+            let port = listener.local_addr()?.port();
+            // A process that starts just now has a copy of the socket until its `exec`. A shutdown frees the port all the same.
+            rustix::net::shutdown(listener, rustix::net::Shutdown::Both)?;
             match UnixDatagram::bind_addr(&net::SocketAddr::from_abstract_name(format!("pando-port-{port}"))?) {
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
                 reservation => {
