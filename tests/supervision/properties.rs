@@ -333,6 +333,21 @@ fn seeds_that_once_found_a_bug_in_updates_dependencies_or_planned_work_still_pas
             357,
             "an update without room did not notice that a dependency of a down process was ready",
         ),
+        (
+            planned::run_with_homes,
+            202_701_050_849,
+            "the checks wanted the history of a removed child in the new child with its path",
+        ),
+        (
+            jobs::run,
+            202_701_050_742,
+            "the checks wanted a job to end for good in a group restart that had begun under the old spec",
+        ),
+        (
+            recovery::run,
+            202_701_050_329,
+            "the checks wanted a good spec while a group restart still stopped cron jobs",
+        ),
     ] {
         run(seed, COMMANDS).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
     }

@@ -64,5 +64,13 @@ fn is_deployed(cluster: &Cluster, tree: &TreeName) -> Option<bool> {
     if settled.whole && settled.stuck.is_some() {
         return None;
     }
+    // A group restart that began under the old spec may hold only cron jobs. The rules wait for its end, and a wait does not.
+    let is_taken_down_cron_job = |path: Path| {
+        let parent = path.parent().and_then(|parent| cluster.supervisor(&parent));
+        cluster.is_cron_job(&path) && parent.is_some_and(|parent| !parent.taken_down().is_empty())
+    };
+    if settled.whole && cluster.walk(&root).into_iter().any(is_taken_down_cron_job) {
+        return None;
+    }
     Some(settled.whole && report::deployment(cluster, &root)?.failure.is_none())
 }

@@ -95,6 +95,9 @@ fn temporary_members_that_are_taken_down_are_gone(step: Step<'_>) -> Result<(), 
         {
             continue; // An update or a revert has given it another spec, and so another run.
         }
+        if step.after.is_job(path) {
+            continue; // A job returns. It meets a group restart only if a new spec has changed the strategy since that began.
+        }
         if was_taken_down && was_free && is_free(member) && process.phase == ProcessPhase::Down(DownReason::Supervisor)
         {
             let is_group_up = path

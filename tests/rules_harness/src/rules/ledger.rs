@@ -341,10 +341,17 @@ fn endings_are_recorded_once(step: Step<'_>, applied: &Applied) -> Result<(), St
     let forgotten = |old: &Member, new: &Member| forgotten(old, new).map_or(0, |entry| entry.count);
     for (path, member) in &step.after.members {
         let Some(old) = step.before.member(path) else { continue };
-        let is_exit = |event: &&pando_supervision::Event| {
-            event.kind == EventKind::ChildExited && event.path.as_ref() == Some(path)
+        let count = |kind: EventKind| {
+            let events = applied.events.iter();
+            events
+                .filter(|event| event.kind == kind && event.path.as_ref() == Some(path))
+                .count() as u64
         };
-        let mut told = applied.events.iter().filter(is_exit).count() as u64;
+        // The history of a removed child goes with it, also if a new child gets its path in the same step.
+        if count(EventKind::ChildGone) > 0 {
+            continue;
+        }
+        let mut told = count(EventKind::ChildExited);
         // A sleep has a record, but no event.
         let new_run = member.run().map(|run| run.incarnation);
         if old
