@@ -348,6 +348,16 @@ fn seeds_that_once_found_a_bug_in_updates_dependencies_or_planned_work_still_pas
             202_701_050_329,
             "the checks wanted a good spec while a group restart still stopped cron jobs",
         ),
+        (
+            ports::run,
+            202_701_050_385,
+            "a command never ended, because a failed placement of a group caused the next one",
+        ),
+        (
+            ports::run,
+            202_701_050_673,
+            "the checks wanted placement to foresee a port that an update gives to another child",
+        ),
     ] {
         run(seed, COMMANDS).unwrap_or_else(|broken| panic!("{fault}: {broken}"));
     }

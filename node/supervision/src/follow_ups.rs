@@ -1,7 +1,10 @@
 //! Does the follow-up work that a command has queued, such as placing children and delivering messages.
 //! `state/agenda.rs` lists the kinds of work.
 
+use std::collections::BTreeSet;
+
 use crate::state::agenda::FollowUp;
+use crate::state::rounds::Rounds;
 use crate::state::transition::Transition;
 use crate::tree::dependencies::advance_dependency_waits;
 use crate::tree::rollouts::advance_rollouts;
@@ -47,6 +50,7 @@ impl Transition<'_> {
     /// Does the steps 1 to 6.
     fn advance_members(&mut self) {
         self.begin_step();
+        let (mut rounds_of_turns, mut rounds_of_waits) = (Rounds::default(), Rounds::default());
         loop {
             self.follow_nodes();
             self.start_postponed();
@@ -59,8 +63,14 @@ impl Transition<'_> {
                 self.advance_groups(&path);
                 self.agenda.add(FollowUp::OfferTurn(path));
             } else if let Some(changed) = self.agenda.take_turns() {
-                self.advance_turns(&changed);
+                if !rounds_of_turns.is_repeated(&self.cluster, &changed, self.work_done()) {
+                    self.advance_turns(&changed);
+                }
             } else if let Some(changed) = self.agenda.take_waits() {
+                if rounds_of_waits.is_repeated(&self.cluster, &changed, self.work_done()) {
+                    break;
+                }
+                rounds_of_turns = Rounds::default(); // A circle that passes this point is one of the waits.
                 advance_rollouts(self, &changed);
                 advance_dependency_waits(self, &changed);
                 self.advance_recoveries(&changed);
@@ -78,13 +88,16 @@ impl Transition<'_> {
         if !self.agenda.has_placement_work() && self.cluster.placement.apart().is_empty() {
             return; // This is the case after nearly every message.
         }
+        let mut rounds = Rounds::default();
         loop {
             self.failed_requests.clear();
             self.place_newcomers();
             self.gather_colocated();
             // Repeat until no more slots are freed. Placement itself can free some: a group that cannot reserve slots
             // for one member releases those of the others.
-            if !self.agenda.take_offer_of_slots() {
+            if !self.agenda.take_offer_of_slots()
+                || rounds.is_repeated(&self.cluster, &BTreeSet::new(), self.work_done())
+            {
                 return;
             }
             self.failed_requests.clear();

@@ -28,6 +28,7 @@ pub(crate) mod queries;
 pub(crate) mod replies;
 pub mod restore;
 pub mod rollouts;
+pub(crate) mod rounds;
 pub mod run_end;
 pub mod schedules;
 pub(crate) mod sharing;

@@ -90,6 +90,12 @@ fn the_best_node_is_chosen(step: Step<'_>) -> Result<(), String> {
     if has_sibling_that_goes_to_sleep(step, path) {
         return Ok(()); // The choice came first, and saw that sibling as healthy.
     }
+    if rival_on(step.after, path, &run.node).is_some_and(|rival| {
+        let stops_for_update = step.after.run(rival).and_then(|run| run.stopping) == Some(StopReason::Update);
+        stops_for_update && fixed_ports(step.before, rival) != fixed_ports(step.after, rival)
+    }) {
+        return Ok(()); // The choice came first, and an update then gave the same port to another child of that node.
+    }
     let fitting = step
         .after
         .nodes
