@@ -125,6 +125,9 @@ struct Slot {
     stretch: u32,
     /// The task that sends newer handshakes. It is `None` unless the node has answered the exchange of cluster ids.
     id_updates: Option<Updates>,
+    /// Tells a task whether this slot still exists. Quinn's id of a connection cannot, because it is a memory address
+    /// that a later connection may get again.
+    alive: Arc<()>,
 }
 
 #[derive(Debug)]
@@ -347,6 +350,7 @@ impl Peers {
                 state,
                 stretch: self.stretch_of(lane),
                 id_updates: None,
+                alive: Arc::default(),
             },
         );
         let runtime = if lane.purpose().is_urgent() {
@@ -375,6 +379,7 @@ impl Peers {
             Ok((connection, id_updates)) => (Ok(connection), id_updates),
             Err(why) => (Err(why), None),
         };
+        let mut alive = Weak::new();
         if let Some(slot) = self
             .slots()
             .get_mut(&(lane, name.clone()))
@@ -382,19 +387,18 @@ impl Peers {
         {
             slot.record_dial(&dialled);
             slot.id_updates = id_updates;
+            alive = Arc::downgrade(&slot.alive);
         }
         if let Err(why) = &dialled {
             debug!(?lane, %name, address, why, "a peer was not reached");
         }
-        let id = dialled.as_ref().map(Connection::stable_id).ok();
+        let is_up = dialled.is_ok();
         sender.send_replace(Some(dialled));
-        if let Some(id) = id
-            && !lane.is_kept_open()
-        {
+        if is_up && !lane.is_kept_open() {
             tokio::spawn(forget_unused(
                 Arc::downgrade(pool),
                 (lane, name),
-                id,
+                alive,
                 pool.tuning.idle * 2,
             ));
         }
@@ -525,12 +529,12 @@ impl Slot {
 
 /// Forgets a connection that nobody has asked for in this time, because keeping it alive wakes both nodes. It closes
 /// when its last stream has ended.
-async fn forget_unused(pool: Weak<ConnectionPool>, key: (Lane, NodeName), id: usize, unused: Duration) {
+async fn forget_unused(pool: Weak<ConnectionPool>, key: (Lane, NodeName), alive: Weak<()>, unused: Duration) {
     loop {
         tokio::time::sleep(unused).await;
         let Some(peers) = pool.upgrade().map(Peers) else { return };
         let mut slots = peers.slots();
-        let is_ours = |slot: &&Slot| matches!(&slot.state, DialState::Up(connection) if connection.stable_id() == id);
+        let is_ours = |slot: &&Slot| alive.strong_count() > 0 && matches!(slot.state, DialState::Up(_));
         let Some(slot) = slots.get(&key).filter(is_ours) else {
             return;
         };

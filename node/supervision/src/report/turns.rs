@@ -57,7 +57,10 @@ pub fn file_wishes(cluster: &Cluster) -> Vec<FileWish> {
         });
         wish.runs.push((path.clone(), run.incarnation));
     }
-    wishes.into_values().collect()
+    // The keys hold memory addresses, which must not decide the order.
+    let mut wishes = Vec::from_iter(wishes.into_values());
+    wishes.sort_by(|one, other| (&one.node, &one.runs).cmp(&(&other.node, &other.runs)));
+    wishes
 }
 
 /// Describes why a run that should restart or move keeps serving. It is `None` if no restart or move is planned, or if
