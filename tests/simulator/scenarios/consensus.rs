@@ -123,3 +123,14 @@ fn a_voter_with_a_shortened_log_elects_nobody_who_is_behind_and_rejoins() {
         ],
     );
 }
+
+#[test]
+fn a_leader_that_keeps_losing_its_majority_ends_no_session() {
+    // Each return of n2 gives every session a whole lease, so the cluster does not learn that the agent n10 is dead.
+    // Seed 202701060014 with `--seconds 180` reaches the same situation.
+    let faults = "0+1:transfer:n1 500+13500:shutdown:n3 1000+13000:power:n10 1100+12900:flap:n2:1000";
+    let trace = simulate(&format!("--seeds 2 --seconds 14 --parts problems --faults {faults}"));
+    assert_in_order(&trace, &["power:n10", "no leader is known", "all faults have ended"]);
+    let (during_faults, _) = trace.split_once("all faults have ended").unwrap();
+    assert!(!during_faults.contains("node_down n10"), "{trace}");
+}

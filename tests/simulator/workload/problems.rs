@@ -11,8 +11,8 @@ use pando_node_consensus::troubles::TroubleKind;
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
 use pando_protocol::problem::Problem;
-use pando_supervision::Cluster;
 use pando_supervision::cluster::Member;
+use pando_supervision::{Cluster, report};
 
 use crate::chances;
 use crate::clients::{CALL_LIMIT, CRASHER, Clients};
@@ -78,8 +78,8 @@ impl Problems {
         } else if now >= self.applied.1 + STALL_MS {
             self.stalled_at = now;
         }
-        // A new leader gives each node a whole lease.
-        if std::mem::replace(&mut self.term, term) != term {
+        // A new leader gives each node a whole lease, and so does a leader whose majority is back.
+        if std::mem::replace(&mut self.term, term) != term || leader_lacks_majority(machines, term) {
             self.uncovered.clear();
         }
         let awake = machines.iter().filter(|machine| !machine.condition.is_suspended);
@@ -151,8 +151,9 @@ impl Problems {
             };
             let lease = longest_lease(path, cluster).max(machines[0].configured_lease_ms());
             if since + scaled(UNCOVERED_MS) + own + lease < *asked {
+                let state = report::explain(cluster, path).map_or_else(String::new, |explained| explained.now);
                 let details = format!(
-                    "{path} has been down for {} ms, but the list has {:?}",
+                    "{path} has been down for {} ms, but the list has {:?}; the cluster says that it {state}",
                     asked - since,
                     names(listed)
                 );
@@ -161,6 +162,13 @@ impl Problems {
             self.uncovered.insert(path.clone(), Absence { since, session });
         }
     }
+}
+
+fn leader_lacks_majority(machines: &[Machine], term: u64) -> bool {
+    machines.iter().filter_map(Machine::control).any(|control| {
+        let leadership = control.leadership.borrow();
+        leadership.leads && leadership.term == term && leadership.without_since.is_some()
+    })
 }
 
 fn names(listed: &[Problem]) -> Vec<String> {
