@@ -1,6 +1,6 @@
 # Pando in one small image: node, command line, example programs and example trees. Docker's classic builder suffices.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /build
 # `release` makes optimized programs. `dev` builds several times faster, and is the default of docker-compose.yml.
 ARG PANDO_PROFILE=release

@@ -74,15 +74,11 @@ fn build() -> PathBuf {
 }
 
 fn profile_folder() -> PathBuf {
-    // target/<profile>/deps/<this test>, or target/<profile>/<this program>
+    // A program is in target/<profile>, and a test is in target/<profile>/build/<package>/<hash>/out.
     let own = std::env::current_exe().expect("the path of this test");
     let folder = own.parent().expect("target/<profile>");
-    if folder.ends_with("deps") {
-        folder.parent().expect("target/<profile>")
-    } else {
-        folder
-    }
-    .to_owned()
+    let levels = if folder.ends_with("out") { 4 } else { 0 };
+    folder.ancestors().nth(levels).expect("target/<profile>").to_owned()
 }
 
 fn cargo_build(what: &[&str]) {

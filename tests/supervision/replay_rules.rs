@@ -3,6 +3,10 @@
 //! `replay-rules SEED STEPS [RESTORE]`: the sequence of SEED with STEPS commands and its healing; before the command with the
 //! index RESTORE the state is written as a snapshot is, and read back. One line each ten commands: how many, and the hash.
 
+// Only the benchmark needs this crate. A dependency for development cannot be optional, and Cargo warns of an unused one.
+#[cfg(feature = "criterion")]
+use criterion as _;
+
 use std::process::ExitCode;
 
 use pando_rules_harness::rules::{generator, replay::replay};

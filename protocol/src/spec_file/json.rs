@@ -147,6 +147,11 @@ mod tests {
     }
 
     #[test]
+    fn a_text_may_have_a_raw_tab_or_line_break_as_in_earlier_releases() {
+        assert!(parse("{\"a\": \"one\ttwo\nthree\"}").is_ok());
+    }
+
+    #[test]
     fn nesting_without_end_is_refused_and_overflows_no_stack() {
         for text in [
             "[".repeat(500_000),

@@ -33,7 +33,7 @@ pub async fn serve(outbox: &Outbox) -> Infallible {
         Err(error) => {
             // A child may run two of these processes. The calls matter more than the check.
             stderr::eprint_message(format_args!("pando: --check does not cover this process: {error:#}"));
-            return std::future::pending().await;
+            match std::future::pending::<Infallible>().await {}
         }
     };
     // The first check passes, because the node would kill a child that never becomes ready.

@@ -84,7 +84,7 @@ impl Memory {
     /// Sends the changes to the mailbox, for ever.
     pub async fn save(&self, node: &NodeClient) -> Infallible {
         let Some(mailbox) = &self.mailbox else {
-            return std::future::pending().await;
+            match std::future::pending::<Infallible>().await {}
         };
         loop {
             let changes = self.unsent.borrow().clone();

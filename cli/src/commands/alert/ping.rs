@@ -56,7 +56,7 @@ impl Pinger {
     /// Pings for ever, if there is a monitor. A ping that is held back leaves as soon as it may.
     pub async fn run(&self, monitor: Option<&Monitor>, every: Duration, outbox: &Outbox) -> Infallible {
         let Some(monitor) = monitor else {
-            return std::future::pending().await;
+            match std::future::pending::<Infallible>().await {}
         };
         loop {
             while !self.sees_leader() || !outbox.is_empty() {

@@ -101,7 +101,7 @@ impl DevLayout {
             .claim_free(more * 2, &taken)
             .context("no free ports on 127.0.0.1")
             .map_err(Failure::failed)?;
-        for (offset, pair) in ports.chunks_exact(2).enumerate() {
+        for (offset, pair) in ports.as_chunks::<2>().0.iter().enumerate() {
             let number = there + offset;
             let role = if number < voters {
                 NodeRole::Voter

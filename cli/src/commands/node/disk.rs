@@ -92,7 +92,7 @@ impl DiskCommand {
             match answer {
                 Ok(disk) => disks.push(disk),
                 Err(failure) => {
-                    failure.report();
+                    _ = failure.report();
                     outcome = outcome.and(Err(Failure::already_reported(Code::Failed)));
                 }
             }

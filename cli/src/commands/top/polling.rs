@@ -265,9 +265,9 @@ mod tests {
         let (updates, mut received) = mpsc::channel(1);
         let endpoint = String::new;
         let storm = async {
-            for number in 1.. {
+            loop {
                 sleep(Duration::from_millis(10)).await;
-                happened.send_replace(number);
+                happened.send_modify(|number| *number += 1);
             }
         };
         let over = tokio::select! {

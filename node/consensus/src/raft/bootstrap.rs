@@ -64,7 +64,7 @@ pub enum BootstrapError {
     VoterCount(usize),
     /// Raft has stopped.
     #[error("{}", reason(.0))]
-    Stopped(Fatal<Types>),
+    Stopped(Box<Fatal<Types>>),
     /// Raft refused to initialise.
     #[error("the cluster could not be initialised")]
     Refused(#[source] Box<InitializeError<Types>>),
@@ -74,7 +74,7 @@ pub enum BootstrapError {
 // would show its text twice.
 impl From<Fatal<Types>> for BootstrapError {
     fn from(fatal: Fatal<Types>) -> Self {
-        Self::Stopped(fatal)
+        Self::Stopped(Box::new(fatal))
     }
 }
 

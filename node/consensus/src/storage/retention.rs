@@ -292,7 +292,7 @@ fn place_among_voters(metrics: &RaftMetrics<Types>) -> (u64, u64) {
 async fn carry_out(
     raft: &Raft<Types, impl RaftStateMachine<Types>>,
     decision: RetentionPlan,
-) -> Result<(), openraft::errors::Fatal<Types>> {
+) -> Result<(), Box<openraft::errors::Fatal<Types>>> {
     if decision.take_snapshot {
         // Openraft ignores this request while it is already building a snapshot.
         raft.trigger().snapshot().await?;

@@ -107,7 +107,7 @@ async fn count_connection(forwarder: &Forwarder, run: Incarnation) -> Infallible
         let path = service_of(&forwarder.routes.borrow(), run).map(|service| service.path.clone());
         if let Some(path) = path {
             let _carried = forwarder.carried.add(&path);
-            return pending().await;
+            match pending::<Infallible>().await {}
         }
         forwarder.until(|routes| service_of(routes, run).is_some()).await;
     }
