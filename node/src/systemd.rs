@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pando_node_api::handlers::local::LocalChildren;
-use pando_node_consensus::troubles::Troubles;
+use pando_node_consensus::troubles::{TroubleKind, Troubles};
 use pando_node_host::threads::Pool;
 use pando_protocol::client::identity::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use pando_protocol::safe_text::one_line;
@@ -17,6 +17,8 @@ use pando_protocol::safe_text::one_line;
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 /// The node renews its status and feeds the watchdog this often, unless the watchdog needs more.
 const REPORT_EVERY: Duration = Duration::from_secs(2);
+/// Each report of the last check of the files lets systemd wait this much longer.
+const CHECK_EXTENSION: Duration = Duration::from_secs(30);
 
 /// Tells systemd that the node listens, and starts the watchdog again if an upgrade has paused it.
 pub fn ready() {
@@ -48,7 +50,7 @@ pub async fn report(children: LocalChildren, troubles: Troubles) {
     if std::env::var_os(SOCKET_VARIABLE).is_none() {
         return;
     }
-    let pause = watchdog().map_or(REPORT_EVERY, |limit| REPORT_EVERY.min(limit / 4));
+    let pause = report_pause();
     loop {
         let node = children.node();
         let presence = children.presence();
@@ -68,6 +70,31 @@ pub async fn report(children: LocalChildren, troubles: Troubles) {
             _ = pool.handle().spawn(async {}).await;
         }
     }
+}
+
+/// Feeds the watchdog while a voter that ends checks its files. It also keeps systemd from killing the node,
+/// whose memory may hold the only copy of the state. This never returns.
+pub async fn report_last_check(troubles: &Troubles) {
+    if std::env::var_os(SOCKET_VARIABLE).is_none() {
+        return std::future::pending().await;
+    }
+    loop {
+        // Most checks end before the first report.
+        tokio::time::sleep(report_pause()).await;
+        if watchdog().is_some() {
+            notify("WATCHDOG=1");
+        }
+        let damage = troubles.message_of(TroubleKind::VoterDamaged);
+        notify(&format!(
+            "STATUS=the stop waits, because {}\nEXTEND_TIMEOUT_USEC={}",
+            one_line(damage.as_deref().unwrap_or("the voter reads its files")),
+            CHECK_EXTENSION.as_micros()
+        ));
+    }
+}
+
+fn report_pause() -> Duration {
+    watchdog().map_or(REPORT_EVERY, |limit| REPORT_EVERY.min(limit / 4))
 }
 
 /// Sends lines such as `READY=1` to systemd, if it has asked for them. This never blocks.

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow};
 use futures_util::FutureExt;
 use pando_node_consensus::admission::Capacities;
 use pando_node_consensus::control::{ChangeRequest, Control, ProofRequest, Proposal, members_of};
-use pando_node_consensus::file_watch::FileWatch;
+use pando_node_consensus::file_watch::{Depth, FileWatch};
 use pando_node_consensus::raft::config::{RaftTimes, raft_config};
 use pando_node_consensus::raft::fatal::reason;
 use pando_node_consensus::raft::network::{Deadlines, Network};
@@ -235,9 +235,13 @@ impl ControlPlane {
     }
 
     /// Ends Raft, and waits for its tasks. `stop` must be cancelled before. This fails if the voter leaves damaged files
-    /// that no leader could replace.
-    pub async fn end(mut self) -> Result<()> {
-        let checked = self.file_watch.ensure_restartable(LAST_CHECK_LIMIT).await;
+    /// that no leader could replace, or if `interrupt` ends the check for them.
+    pub async fn end(mut self, depth: Depth, interrupt: impl Future<Output = ()>) -> Result<()> {
+        let checked = tokio::select! {
+            biased;
+            checked = self.file_watch.ensure_restartable(depth) => checked,
+            () = interrupt => Err(anyhow::anyhow!(self.file_watch.describe_failure())),
+        };
         _ = tokio::time::timeout(END_LIMIT, async {
             _ = self.raft.shutdown().await;
             _ = self.log.sync().await;
@@ -474,5 +478,3 @@ const TRANSFER_LIMIT: Duration = Duration::from_secs(5);
 const REASON_LIMIT: Duration = Duration::from_millis(500);
 /// Raft and its tasks have this long to end.
 const END_LIMIT: Duration = Duration::from_secs(3);
-/// A voter has this long to check and repair its files when it stops.
-const LAST_CHECK_LIMIT: Duration = Duration::from_secs(8);

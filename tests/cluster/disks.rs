@@ -117,8 +117,10 @@ fn the_only_voter_that_stops_puts_back_its_deleted_snapshot_although_its_log_is_
         let oldest = files.iter().find(|name| name.ends_with(".wal")).unwrap();
         let file = fs::File::options().write(true).open(data.join("log").join(oldest));
         file.unwrap().write_all_at(b"damage", 1_000).unwrap();
-        cluster.node("n1").terminate();
-        assert_eq!(cluster.node("n1").ended(SOON).code(), Some(70));
+        stop_until_it_waits(&mut cluster);
+        let is_back = || data.join("snapshot").exists();
+        wait_until_blocking("the snapshot", SOON, is_back, |exists| *exists);
+        insist_on_the_stop(&mut cluster);
         assert!(fs::read(data.join("snapshot")).unwrap() == snapshot);
     });
 }
@@ -147,13 +149,52 @@ fn the_only_voter_that_stops_with_a_failed_repair_does_not_exit_with_0() {
         let data = cluster.node("n1").data();
         // A log that is only moved frees no space.
         fs::rename(data.join("log"), data.join("moved")).unwrap();
-        cluster.node("n1").terminate();
-        assert_eq!(cluster.node("n1").ended(SOON).code(), Some(70));
+        stop_until_it_waits(&mut cluster);
+        insist_on_the_stop(&mut cluster);
         let said = cluster.node("n1").log_tail(50);
         assert!(
             said.contains("has stopped with damaged files") && said.contains("No space left"),
             "{said}"
         );
+    });
+}
+
+#[test]
+fn the_only_voter_that_stops_waits_for_room_to_save_its_state() {
+    in_namespace(async {
+        for has_waiting_write in [false, true] {
+            let (mut cluster, written) = only_voter_without_room().await;
+            if has_waiting_write {
+                write_until_refused(&cluster).await;
+            }
+            let data = cluster.node("n1").data();
+            fs::rename(data.join("log"), data.join("moved")).unwrap();
+            cluster.node("n1").terminate();
+            // A repair that fails for another reason is given up after 8 s.
+            tokio::time::sleep(Duration::from_secs(12)).await;
+            assert!(cluster.node("n1").is_running(), "{}", cluster.node("n1").log_tail(50));
+            cluster.disk("n1").free();
+            expect_clean_end(&mut cluster);
+            start_and_expect(cluster, &written).await;
+        }
+    });
+}
+
+#[test]
+fn the_only_voter_that_stops_waits_for_a_slow_reading_of_its_files() {
+    in_namespace(async {
+        let mut cluster = only_voter(&[]).await;
+        let data = cluster.node("n1").data();
+        // The reading of a named pipe lasts until somebody writes to it.
+        let made = std::process::Command::new("mkfifo").arg(data.join("pipe")).status();
+        assert!(made.unwrap().success());
+        fs::rename(data.join("pipe"), data.join("node.id")).unwrap();
+        cluster.node("n1").terminate();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert!(cluster.node("n1").is_running(), "{}", cluster.node("n1").log_tail(50));
+        insist_on_the_stop(&mut cluster);
+        let said = cluster.node("n1").log_tail(50);
+        assert!(said.contains("has stopped before it has checked its files"), "{said}");
     });
 }
 
@@ -321,12 +362,34 @@ async fn stop_after_deleted_log(has_waiting_write: bool) {
     stop_and_expect(cluster, &written).await;
 }
 
+fn stop_until_it_waits(cluster: &mut Cluster) {
+    let node = cluster.node("n1");
+    node.terminate();
+    let waits = |said: &String| said.contains("waits with its stop");
+    wait_until_blocking("the stop to wait", SOON, || node.log_tail(50), waits);
+}
+
+fn insist_on_the_stop(cluster: &mut Cluster) {
+    // Signals that follow each other closely count as one.
+    std::thread::sleep(Duration::from_secs(2));
+    cluster.node("n1").terminate();
+    assert_eq!(cluster.node("n1").ended(SOON).code(), Some(70));
+}
+
 /// Stops the only voter, and starts it again on a disk with room.
 async fn stop_and_expect(mut cluster: Cluster, written: &Written) {
     cluster.node("n1").terminate();
+    expect_clean_end(&mut cluster);
+    cluster.disk("n1").free();
+    start_and_expect(cluster, written).await;
+}
+
+fn expect_clean_end(cluster: &mut Cluster) {
     let status = cluster.node("n1").ended(SOON);
     assert!(status.success(), "{status}: {}", cluster.node("n1").log_tail(50));
-    cluster.disk("n1").free();
+}
+
+async fn start_and_expect(mut cluster: Cluster, written: &Written) {
     cluster.node("n1").start();
     cluster.all_up().await;
     written.are_confirmed(&cluster).await;

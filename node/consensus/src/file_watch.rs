@@ -58,6 +58,20 @@ pub struct FileWatch {
     report: Arc<Mutex<DamageReport>>,
 }
 
+/// How thoroughly a check looks at the files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Depth {
+    /// It looks whether they are in their places.
+    Presence,
+    /// It reads them too.
+    Content,
+}
+
+/// The error of a repair that has to wait for other writes.
+#[derive(Debug, thiserror::Error)]
+#[error("earlier writes to its log still wait for the disk")]
+struct WritesWait;
+
 /// The result of a look at all files.
 struct Findings {
     identity: Option<String>,
@@ -100,23 +114,42 @@ impl FileWatch {
     }
 
     /// Reads all files, and repairs them. This fails if it leaves known damage after `limit`. The check goes on then.
+    ///
+    /// It also fails if the reading is not finished, and no leader could heal this voter.
     pub fn ensure_intact(&self, limit: Duration) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
-            let check = tokio::spawn(self.clone().check_now());
-            if timeout(limit, check).await.is_err() {
-                tracing::warn!(
-                    ?limit,
-                    "this voter has not read all its files in time, so it may not know of damage in them"
-                );
+            if self.check_within(limit).await? || self.can_be_healed() {
+                return Ok(());
             }
+            Err(format!(
+                "it has not read its Raft state within {limit:?}, so a file may be damaged: check its disk, and try again \
+                 or use --restart"
+            ))
+        })
+    }
+
+    /// Reads all files, and repairs them. Returns whether that has ended within `limit`, and fails for known damage.
+    pub fn check_within(&self, limit: Duration) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async move {
+            let check = tokio::spawn(self.clone().check_now(Depth::Content));
+            let is_finished = matches!(timeout(limit, check).await, Ok(Ok(())));
             if self.troubles.has_found(TroubleKind::VoterDamaged) {
                 return Err(
                     "a file of its Raft state is damaged and not repaired yet: see `pando status`, and try again"
                         .into(),
                 );
             }
-            Ok(())
+            Ok(is_finished)
         })
+    }
+
+    fn count_voters(&self) -> usize {
+        self.published.borrow().membership.membership().voter_ids().count()
+    }
+
+    /// Whether the other voters can elect a leader without this one, which would then send it the state.
+    fn can_be_healed(&self) -> bool {
+        !matches!(self.count_voters(), 1 | 2)
     }
 
     /// Records the last entry now.
@@ -173,10 +206,10 @@ impl FileWatch {
         }
     }
 
-    /// Reads and repairs all files, without waiting for writes that lack room.
-    async fn check_now(self) {
+    /// Checks and repairs all files, without waiting for writes that lack room.
+    async fn check_now(self, depth: Depth) {
         // The reading may outlast the caller's limit, so the quick look for missing files comes first.
-        for reads_content in [false, true] {
+        for reads_content in [false, depth == Depth::Content] {
             match self.inventory_now().await {
                 Ok(inventory) => _ = self.check(Some(inventory), reads_content).await,
                 Err(error) => {
@@ -268,7 +301,7 @@ impl FileWatch {
         if let Some((file, _)) = &found.log {
             // The log's queue stands still on a full disk, and a stop needs its time for the other files.
             let Ok(abandoned) = timeout(COMMIT_LIMIT, self.log.abandon(file)).await else {
-                return Err(anyhow!("earlier writes to its log still wait for the disk"));
+                return Err(WritesWait.into());
             };
             abandoned?;
         }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use pando_node_api::handlers::program_switch::AfterShutdown;
 use pando_node_consensus::control::{Control, Urgency, members_of};
+use pando_node_consensus::file_watch::Depth;
 use pando_node_consensus::freshness::FreshnessTracker;
+use pando_node_consensus::troubles::Troubles;
 use pando_node_host::handover::KeptDescriptors;
 use pando_node_host::threads::Pool;
 use pando_node_runner::{Feeds, FrozenRunner};
@@ -59,6 +61,7 @@ impl StartedNode {
             upgrade,
             stop,
             confining,
+            troubles,
             ..
         } = resources;
         let RunnerParts {
@@ -112,7 +115,7 @@ impl StartedNode {
         drop(links);
         peers.close();
         if let Some(voter) = voter
-            && let Err(error) = voter.end().await
+            && let Err(error) = end_voter(voter, record.is_some(), &mut requests, &troubles).await
         {
             // A handover or an earlier error hides this outcome.
             tracing::error!("{error}");
@@ -170,6 +173,25 @@ async fn until_the_end(
             }
         }
     }
+}
+
+/// Ends the voter after the last check of its files, which may take long.
+async fn end_voter(
+    voter: ControlPlane,
+    hands_over: bool,
+    requests: &mut StopRequests,
+    troubles: &Troubles,
+) -> Result<()> {
+    // A handover has just read the files. It must be quick, and leaves the requests to stop to the next program.
+    let depth = if hands_over { Depth::Presence } else { Depth::Content };
+    let interrupt = async {
+        tokio::select! {
+            biased;
+            () = requests.repeated(), if !hands_over => {}
+            () = systemd::report_last_check(troubles) => {}
+        }
+    };
+    voter.end(depth, interrupt).await
 }
 
 /// Keeps voting while other nodes that shut down need this voter, and leads if no other node can.

@@ -18,6 +18,7 @@ const SAME_REQUEST: Duration = Duration::from_millis(250);
 /// The requests to shut down.
 pub struct StopRequests {
     requests: mpsc::Receiver<&'static str>,
+    has_been_asked: bool,
     _listener: AbortOnDropHandle<()>,
 }
 
@@ -59,6 +60,7 @@ impl StopRequests {
         });
         Self {
             requests,
+            has_been_asked: false,
             _listener: AbortOnDropHandle::new(listener),
         }
     }
@@ -70,10 +72,17 @@ impl StopRequests {
 
     /// Waits for the next request, and says where it came from.
     pub async fn next(&mut self) -> &'static str {
-        self.requests
-            .recv()
-            .await
-            .unwrap_or("the listener for signals has ended")
+        let why = self.requests.recv().await;
+        self.has_been_asked = true;
+        why.unwrap_or("the listener for signals has ended")
+    }
+
+    /// Waits for a request that is not the first one. A node that ends by itself has got none yet.
+    pub async fn repeated(&mut self) {
+        if !self.has_been_asked {
+            self.next().await;
+        }
+        self.next().await;
     }
 }
 

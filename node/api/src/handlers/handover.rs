@@ -138,7 +138,10 @@ impl Api {
             .await
             .map_err(|_| "its disk hangs: repair it, and try again")?;
         self.await_short_log().await?;
-        self.ensure_files_intact(FILES_LIMIT).await?;
+        // The next program starts from the files, so this is the last chance to repair them from memory.
+        if let Some(file_watch) = &self.file_watch {
+            file_watch.ensure_intact(FILES_LIMIT).await?;
+        }
         // The moves may have taken minutes, so the program and the other voters are checked again.
         self.permit_handover(force).await.map_err(|why| why.to_string())
     }

@@ -18,7 +18,7 @@ use crate::{Api, mismatch};
 
 /// The time for the way to the node and back.
 pub(crate) const ROUND_TRIP: Duration = Duration::from_secs(2);
-/// A restart waits this long for the check of a voter's files. The only voter finishes that check while it stops.
+/// A restart waits this long for the check of a voter's files. One of at most two voters finishes it while it stops.
 const FILES_LIMIT: Duration = Duration::from_secs(2);
 
 impl Api {
@@ -73,19 +73,13 @@ impl Api {
         };
         let installed = program_switch::check(&self.build).await.map_err(refusal)?;
         if restart {
-            let checked = self.ensure_files_intact(FILES_LIMIT).await;
-            checked.map_err(|why| refusal(format!("keeps running, because {why}")))?;
+            if let Some(file_watch) = &self.file_watch {
+                let checked = file_watch.check_within(FILES_LIMIT).await;
+                checked.map_err(|why| refusal(format!("keeps running, because {why}")))?;
+            }
             self.announce_upgrade(force).await?.upgrade();
         }
         Ok(Reply::Installed(installed.build))
-    }
-
-    /// The next program starts from the files, so this is the last chance to repair them from memory.
-    pub(crate) async fn ensure_files_intact(&self, limit: Duration) -> Result<(), String> {
-        match &self.file_watch {
-            Some(file_watch) => file_watch.ensure_intact(limit).await,
-            None => Ok(()),
-        }
     }
 
     /// Tells other voters not to count on this node. Fails if they would be no majority without it.

@@ -7,56 +7,78 @@ use futures_util::future::BoxFuture;
 use openraft::storage::RaftLogStorage;
 use pando_node_host::disk::room;
 use pando_node_host::threads::DiskThreads;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use pando_protocol::pauses::Pauses;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{COMMIT_LIMIT, FileWatch};
+use super::{COMMIT_LIMIT, Depth, FileWatch};
 use crate::troubles::TroubleKind;
 
-/// While a deleted snapshot is put back, its only copy is in memory. So that may outlast the limit of the other repairs.
+/// A repair that keeps failing is given up after this time, unless it is that of the only voter and waits for the disk.
+const REPAIR_LIMIT: Duration = Duration::from_secs(8);
+/// A failed repair may have written much, so the pause after it doubles up to this limit.
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// A deleted snapshot waits this long for its own space, which some file systems free only after a while.
 const PUT_BACK_LIMIT: Duration = Duration::from_secs(25);
 
 impl FileWatch {
-    /// Checks and repairs the files for the last time. This fails if it leaves known damage after `limit`. It does nothing
-    /// if the cluster has three or more voters.
-    pub fn ensure_restartable(&self, limit: Duration) -> BoxFuture<'_, Result<()>> {
+    /// Checks and repairs the files for the last time, unless the cluster has three or more voters. This succeeds only
+    /// if the check has ended and no damage is left, however long the reading takes.
+    ///
+    /// The memory of the only voter may hold the last copy of the state. So its repair waits for room without a limit.
+    pub fn ensure_restartable(&self, depth: Depth) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let voters = self.published.borrow().membership.membership().voter_ids().count();
-            if !matches!(voters, 1 | 2) {
+            if self.can_be_healed() {
                 return Ok(());
             }
-            let deadline = Instant::now() + limit;
+            let is_alone = self.count_voters() == 1;
             self.snapshots.allow_to_fill_disk();
-            if voters == 1 {
-                _ = timeout_at(deadline, self.close_lost_log()).await;
-            }
-            // Some file systems free the space of a deleted file only after a while.
-            while self.ensure_intact(deadline - Instant::now()).await.is_err() {
-                if Instant::now() + room::RETRY_EVERY >= deadline {
-                    let why = self.troubles.message_of(TroubleKind::VoterDamaged).unwrap_or_default();
-                    bail!(
-                        "this node has stopped with damaged files, because {why}: give its disk room or repair it, and if \
-                         the node then refuses to start, save what is left with `pando-node backup`"
-                    );
+            let mut pauses = Pauses::doubling(room::RETRY_EVERY, LONGEST_PAUSE);
+            let mut failing_since = None;
+            let mut has_warned = false;
+            loop {
+                if is_alone {
+                    _ = timeout(REPAIR_LIMIT, self.close_lost_log()).await;
                 }
-                self.put_back_snapshot(deadline).await;
-                sleep(room::RETRY_EVERY).await;
+                self.clone().check_now(depth).await;
+                let Some(why) = self.troubles.message_of(TroubleKind::VoterDamaged) else {
+                    return Ok(());
+                };
+                if is_alone && self.report.lock().await.awaits_disk() {
+                    failing_since = None;
+                    if !std::mem::replace(&mut has_warned, true) {
+                        tracing::error!(
+                            "this node waits with its stop, because {why}: free space on its disk; another stop signal \
+                             ends the node, and can lose the cluster's state"
+                        );
+                    }
+                } else if failing_since.get_or_insert_with(Instant::now).elapsed() >= REPAIR_LIMIT {
+                    bail!(self.describe_failure());
+                }
+                self.put_back_snapshot().await;
+                sleep(pauses.next_pause()).await;
             }
-            Ok(())
         })
     }
 
+    /// Says what it means that the node ends although [`Self::ensure_restartable`] has not succeeded.
+    pub fn describe_failure(&self) -> String {
+        let cure = "if the node then refuses to start, save what is left with `pando-node backup`";
+        match self.troubles.message_of(TroubleKind::VoterDamaged) {
+            Some(why) => format!(
+                "this node has stopped with damaged files, because {why}: give its disk room or repair it, and {cure}"
+            ),
+            None => format!("this node has stopped before it has checked its files: start it again, and {cure}"),
+        }
+    }
+
     /// A deleted snapshot fits into its own space, also if the state has grown since. No other write may take that space.
-    async fn put_back_snapshot(&self, deadline: Instant) {
-        let Ok(_no_repair) = timeout_at(deadline, self.report.lock()).await else {
-            return;
-        };
+    async fn put_back_snapshot(&self) {
+        let _no_repair = self.report.lock().await;
         let log = self.log.clone();
         let snapshots = self.snapshots.clone();
         let put_back = move || log.while_paused(|| snapshots.put_back_if_deleted(PUT_BACK_LIMIT));
-        match timeout(PUT_BACK_LIMIT, DiskThreads::Bulk.run(put_back)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "the deleted snapshot cannot be put back"),
-            Err(_) => tracing::warn!(limit = ?PUT_BACK_LIMIT, "the deleted snapshot has not been put back in time"),
+        if let Err(error) = DiskThreads::Bulk.run(put_back).await {
+            tracing::warn!(%error, "the deleted snapshot cannot be put back");
         }
     }
 

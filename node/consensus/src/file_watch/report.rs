@@ -6,6 +6,7 @@ use std::time::Duration;
 use pando_protocol::ids::NodeName;
 use tokio::time::Instant;
 
+use super::{WritesWait, lacks_room};
 use crate::storage::aside;
 use crate::troubles::{TroubleKind, Troubles};
 
@@ -17,6 +18,8 @@ pub(super) struct DamageReport {
     aside_folder: PathBuf,
     troubles: Troubles,
     unrepaired: Option<String>,
+    /// Whether the last repair has failed only because the disk is full or slow.
+    awaits_disk: bool,
     repaired: Option<(String, Instant)>,
     aside: Option<String>,
 }
@@ -28,6 +31,7 @@ impl DamageReport {
             aside_folder: aside::folder_in(data),
             troubles,
             unrepaired: None,
+            awaits_disk: false,
             repaired: repaired.map(|damage| (damage, Instant::now())),
             aside: None,
         }
@@ -35,6 +39,10 @@ impl DamageReport {
 
     pub fn is_damaged(&self) -> bool {
         self.unrepaired.is_some()
+    }
+
+    pub fn awaits_disk(&self) -> bool {
+        self.awaits_disk
     }
 
     /// Notes the damage for which files lie aside, if any do.
@@ -51,6 +59,9 @@ impl DamageReport {
 
     pub fn note_repair(&mut self, outcome: anyhow::Result<()>) {
         let Some(damage) = self.unrepaired.clone() else { return };
+        self.awaits_disk = outcome
+            .as_ref()
+            .is_err_and(|error| lacks_room(error) || error.is::<WritesWait>());
         if let Err(error) = outcome {
             let cause = error.root_cause();
             self.show_damage(format!(
