@@ -306,6 +306,8 @@ fn messages_between_nodes(golden: &mut Golden) {
         usage,
         ready_status: None,
         awaits_files: false,
+        recheck: None,
+        settings_hash: None,
     };
     let answers = [
         PeerAnswer::Led(Err(Rejection::Unknown)),

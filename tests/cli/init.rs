@@ -43,10 +43,10 @@ def app(request, respond):
 make_server("127.0.0.1", int(os.environ["PORT"]), app).serve_forever()
 "#;
 
-struct Project(TempDir);
+pub(super) struct Project(TempDir);
 
 impl Project {
-    fn with(files: &[(&str, &str)]) -> Self {
+    pub(super) fn with(files: &[(&str, &str)]) -> Self {
         let project = Self(tempfile::tempdir().unwrap());
         fs::create_dir(project.path("")).unwrap();
         for (name, text) in files {
@@ -59,7 +59,7 @@ impl Project {
         self.0.path().join("My Shop").join(name)
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(super) fn write(&self, name: &str, text: &str) {
         fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
         fs::write(self.path(name), text).unwrap();
     }
@@ -68,7 +68,7 @@ impl Project {
         fs::read_to_string(self.path("pando.toml")).unwrap()
     }
 
-    fn edit_spec(&self, old: &str, new: &str) {
+    pub(super) fn edit_spec(&self, old: &str, new: &str) {
         let spec = self.spec();
         assert!(spec.contains(old), "{old:?} is not in:\n{spec}");
         self.write("pando.toml", &spec.replace(old, new));
@@ -89,11 +89,11 @@ impl Project {
         self.run(&Vec::from_iter(line.split(' ')))
     }
 
-    fn apply(&self, cluster: &Cluster) -> Ran {
+    pub(super) fn apply(&self, cluster: &Cluster) -> Ran {
         self.on(cluster, "apply --wait")
     }
 
-    fn on(&self, cluster: &Cluster, line: &str) -> Ran {
+    pub(super) fn on(&self, cluster: &Cluster, line: &str) -> Ran {
         let mut command = cluster.cli_command(&Vec::from_iter(line.split(' ')));
         Ran::of(&command.current_dir(self.path("")).output().unwrap())
     }

@@ -48,6 +48,7 @@ mod sleep;
 mod task_streams;
 mod teams;
 mod top;
+mod unrestarted;
 mod users;
 mod waits;
 mod work;

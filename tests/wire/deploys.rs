@@ -5,7 +5,7 @@ use std::time::Duration;
 use pando_node_guard::messages::Confinement;
 use pando_protocol::files::Checksum;
 use pando_protocol::golden::Golden;
-use pando_protocol::live::LiveRun;
+use pando_protocol::live::{LiveRun, RecheckResult};
 use pando_protocol::package::{Image, ImageOrigin};
 use pando_protocol::spec::{Confine, Enforcement, NodeAbilities, NodeConfinement, ProcessSpec, ReadyOptions};
 use pando_supervision::cluster::Member;
@@ -23,6 +23,16 @@ pub fn compare(golden: &mut Golden) {
     };
     golden.bytes("CheckFields", &[line(1150, |of: LiveRun| of.ready_status, Some(400))]);
     golden.bytes("ReloadFields", &[line(1151, |of: LiveRun| of.awaits_files, true)]);
+    let failed = RecheckResult::Failed("why".into());
+    golden.bytes(
+        "RecheckFields",
+        &[
+            line(1152, |of: LiveRun| of.recheck, Some(RecheckResult::Pending)),
+            line(1152, |of: LiveRun| of.recheck, Some(RecheckResult::Passed)),
+            line(1152, |of: LiveRun| of.recheck, Some(failed)),
+            line(1153, |of: LiveRun| of.settings_hash, Some(300)),
+        ],
+    );
     let mut node = NodeConfinement::default();
     node.problem = Some("why".into());
     node.exposed = Some("what".into());

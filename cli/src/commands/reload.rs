@@ -17,7 +17,7 @@ use crate::waiting::{Suspect, describe_run, unless_gone};
 use crate::{human, output, values};
 
 /// A child has this long to send `RELOADING=1`, or to die of its new configuration, before the next one is asked.
-const REACTION: Duration = Duration::from_secs(1);
+pub const REACTION: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(50);
 
 /// Asks a child, or each child of a pool or template in turn, to reload its configuration

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use clap::{Arg, Args};
 use pando_protocol::ids::Path;
-use pando_protocol::message::{Change, Changed, DifferenceKind};
+use pando_protocol::message::{Change, Changed, DifferenceKind, Freshness, Settled};
 use pando_protocol::spec::TreeSpec;
 use tokio::time::Instant;
 
+use super::unrestarted::Confirmation;
 use super::{FailedWait, WaitLimit, unchecked, unrestarted};
-use crate::connection::{Connection, LONGEST_CALL};
+use crate::connection::{Connection, LONGEST_CALL, Read};
 use crate::exit::Failure;
 use crate::{human, output, stderr};
 
@@ -86,25 +87,10 @@ impl ChangeWait<'_> {
             return Ok(());
         }
         let fingerprint = spec.fingerprint();
-        let waited = super::until_deployed(
-            self.connection,
-            &root,
-            self.begun,
-            self.limit,
-            Some(fingerprint),
-            healthy_for,
-        )
-        .await;
-        let settled = self.failed(&root, changed).of_spec(fingerprint).explain(waited).await?;
-        let since = if self.limit.0.is_some() {
-            self.begun
-        } else {
-            Instant::now()
-        };
-        unrestarted::await_files(self.connection, spec, since, self.limit.time()).await?;
-        let passes = unchecked::note(self.connection, spec, &root, &settled).await;
-        unrestarted::ensure_new_checks_pass(changed, &passes)?;
-        output::emit(&super::describe_whole(self.connection, &root, &settled).await)
+        let settled = self
+            .until_deployed(&root, self.begun, Some(fingerprint), healthy_for, changed)
+            .await?;
+        self.confirm(spec, fingerprint, changed, settled).await
     }
 
     /// Waits until the tree is whole with the spec that a revert has given it, and says so.
@@ -113,9 +99,62 @@ impl ChangeWait<'_> {
             note_beginning(root, changed);
             return Ok(());
         }
-        let waited = super::until_deployed(self.connection, root, self.begun, self.limit, None, Duration::ZERO).await;
-        let settled = self.failed(root, changed).explain(waited).await?;
-        super::report_whole(self.connection, root, &settled).await
+        let settled = self
+            .until_deployed(root, self.begun, None, Duration::ZERO, changed)
+            .await?;
+        let read = async {
+            // The spec comes without its secrets, so its own fingerprint can differ.
+            let fingerprint = self.connection.deployment(root.clone()).await?.confirmed()?.fingerprint;
+            let spec = self.connection.spec(root.tree(), None, false, Freshness::Linearizable);
+            Ok((spec.await.and_then(Read::confirmed)?, fingerprint))
+        };
+        let (spec, fingerprint) = read.await.map_err(|why: Failure| {
+            why.context(format!(
+                "{root} is reverted and was whole, but its files and checks are not confirmed"
+            ))
+        })?;
+        self.confirm(&spec, fingerprint, changed, settled).await
+    }
+
+    async fn until_deployed(
+        &self,
+        root: &Path,
+        since: Instant,
+        fingerprint: Option<u64>,
+        healthy_for: Duration,
+        changed: &Changed,
+    ) -> Result<Settled, Failure> {
+        let waited = super::until_deployed(self.connection, root, since, self.limit, fingerprint, healthy_for).await;
+        let mut failed = self.failed(root, changed);
+        if let Some(fingerprint) = fingerprint {
+            failed = failed.of_spec(fingerprint);
+        }
+        failed.explain(waited).await
+    }
+
+    /// Waits for the changes that restart nothing in a tree that is whole, and says that it is whole with them.
+    async fn confirm(
+        &self,
+        spec: &TreeSpec,
+        fingerprint: u64,
+        changed: &Changed,
+        mut settled: Settled,
+    ) -> Result<(), Failure> {
+        let root = Path::root(&spec.name);
+        let since = || self.limit.0.map_or_else(Instant::now, |_| self.begun);
+        let Confirmation { mut checks, has_waited } =
+            unrestarted::await_nodes(self.connection, spec, fingerprint, changed, since(), self.limit).await?;
+        // A child may have died of its new files.
+        if has_waited && checks.values().all(Result::is_ok) {
+            settled = self
+                .until_deployed(&root, since(), Some(fingerprint), Duration::ZERO, changed)
+                .await?;
+        }
+        for (child, result) in unchecked::note(self.connection, spec, &root, &settled).await {
+            checks.entry(child).or_insert(result);
+        }
+        unrestarted::ensure_new_checks_pass(changed, &checks)?;
+        output::emit(&super::describe_whole(self.connection, &root, &settled).await)
     }
 
     /// Explains the failure of a wait for this change.

@@ -9,6 +9,7 @@ use pando_protocol::spec::{Pool, ProcessSpec, Ready, TreeSpec, Work};
 use pando_protocol::view::{State, TreeRow};
 
 use super::look_briefly;
+use super::unrestarted::CheckResults;
 use crate::connection::Connection;
 use crate::{output, stderr};
 
@@ -28,7 +29,7 @@ pub async fn look_up(connection: &Connection, path: &Path, settled: &Settled) {
 
 /// Names the children at and below `path` that have no readiness check or one that proves little, and the services that
 /// a node cannot serve. Returns whether each HTTP check has passed last, if its status is known.
-pub async fn note(connection: &Connection, spec: &TreeSpec, path: &Path, settled: &Settled) -> BTreeMap<Path, bool> {
+pub async fn note(connection: &Connection, spec: &TreeSpec, path: &Path, settled: &Settled) -> CheckResults {
     note_unserved(connection, spec, path).await;
     if settled.ready == 0 {
         return BTreeMap::new();
@@ -72,7 +73,7 @@ async fn note_unserved(connection: &Connection, spec: &TreeSpec, path: &Path) {
 
 /// Warns of each HTTP check whose last answer was no success. A framework may give such an answer before it runs any
 /// code of the application. Returns whether each check accepts its answer.
-async fn note_statuses(connection: &Connection, awaited: &[(Path, &ProcessSpec)], path: &Path) -> BTreeMap<Path, bool> {
+async fn note_statuses(connection: &Connection, awaited: &[(Path, &ProcessSpec)], path: &Path) -> CheckResults {
     let has_http_check =
         |process: &ProcessSpec| matches!(&process.ready, Ready::Network { check, .. } if check.path.is_some());
     let checked = Vec::from_iter(awaited.iter().filter(|(_, process)| has_http_check(process)));
@@ -107,7 +108,12 @@ async fn note_statuses(connection: &Connection, awaited: &[(Path, &ProcessSpec)]
         if let Some(warning) = status_warning(process, status) {
             stderr::eprint_message(format_args!("pando: warning: the readiness check of {at} {warning}"));
         }
-        results.insert(at.clone(), passes(process, status));
+        let result = if passes(process, status) {
+            Ok(())
+        } else {
+            Err(format!("got HTTP {status}"))
+        };
+        results.insert(at.clone(), result);
     }
     results
 }

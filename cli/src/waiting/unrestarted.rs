@@ -1,120 +1,200 @@
-//! Judges the changes of an apply that restart nothing. A tree stays whole even if such a change fails.
+//! Judges the changes of a deploy that restart nothing. A tree stays whole even if such a change fails.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod expectation;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use pando_protocol::ids::{Incarnation, Path};
-use pando_protocol::message::{Changed, DifferenceKind, Freshness};
+use futures_util::{StreamExt, stream};
+use pando_protocol::ids::{Incarnation, NodeName, Path};
+use pando_protocol::message::{Changed, Freshness};
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::view::TreeRow;
+use pando_protocol::view::{State, TreeRow};
 use tokio::time::{Instant, sleep};
 
-use super::unchecked::awaited_children;
-use crate::connection::Connection;
+use self::expectation::{Expectation, Progress, RunWatch, and_above, upwards, with_new_check};
+use super::{WaitLimit, WaitProgress, look_briefly, until};
+use crate::connection::{Connection, unconfirmed};
 use crate::exit::Failure;
 use crate::{output, stderr};
 
-const POLL_EVERY: Duration = Duration::from_millis(200);
-/// A node that gives no answer is asked this often. One request reaches only some nodes of a large cluster, so the wait
-/// cannot insist on an answer.
+/// A silent node is asked this often if the deploy has changed nothing that it must confirm.
 const TRIES: u32 = 3;
+/// A question about a whole tree reaches only some nodes of a large cluster. This many others are asked at a time.
+const NODES_AT_ONCE: usize = 16;
+/// Each question makes the nodes measure their children, so this adds to the usual pause of a wait.
+const EXTRA_PAUSE: Duration = Duration::from_millis(100);
 
-/// Waits until the nodes have installed the files with `reload = true`, also if an earlier apply has changed them.
-pub async fn await_files(
+/// For each process or pool, whether its readiness check has passed. An error says why not.
+pub type CheckResults = BTreeMap<Path, Result<(), String>>;
+
+/// What the nodes have said about the changes.
+#[derive(Default)]
+pub struct Confirmation {
+    /// The results of the repeated readiness checks.
+    pub checks: CheckResults,
+    /// Whether the nodes needed more than one question, so that the tree may have changed meanwhile.
+    pub has_waited: bool,
+}
+
+/// Waits until the children have reloaded their files, and until their changed readiness checks have a result.
+///
+/// It also ends if another spec replaces the one with this `fingerprint`.
+pub async fn await_nodes(
     connection: &Connection,
     spec: &TreeSpec,
+    fingerprint: u64,
+    changed: &Changed,
     since: Instant,
-    limit: Duration,
-) -> Result<(), Failure> {
+    limit: WaitLimit,
+) -> Result<Confirmation, Failure> {
     let root = Path::root(&spec.name);
-    let mut children = awaited_children(spec, &root);
-    children.retain(|(_, process)| !process.reloaded_files.is_empty());
-    if children.is_empty() {
-        return Ok(());
+    let mut watch = NodeWatch {
+        expected: Expectation::of_all(spec, changed),
+        runs: BTreeMap::new(),
+        rounds: 0,
+    };
+    if watch.expected.is_empty() {
+        return Ok(Confirmation::default());
     }
-    let mut answers = FileAnswers::default();
-    let mut tries = 0;
-    loop {
-        tries += 1;
-        let mut rows = connection.usage(Some(root.clone()), Freshness::Stale).await?.value;
-        rows.retain(|row| row.pid.is_some() && children.iter().any(|(child, _)| row.path.is_within(child)));
-        let (awaiting, unknown) = answers.judge(rows);
-        let is_late = since.elapsed() >= limit;
-        if awaiting.is_empty() && (unknown.is_empty() || tries >= TRIES || is_late) {
-            if !unknown.is_empty() {
-                stderr::eprint_message(format_args!(
-                    "pando: warning: no node has confirmed the reloaded files of {}: check them there",
-                    output::first_paths(&unknown)
-                ));
+    let poll = async || {
+        if watch.rounds > 0 {
+            sleep(EXTRA_PAUSE).await;
+            let read = connection.deployment(root.clone()).await?;
+            if read.view.confirmed && read.value.fingerprint != fingerprint {
+                return Ok(WaitProgress::There(Confirmation {
+                    checks: CheckResults::new(),
+                    has_waited: true,
+                }));
             }
-            return Ok(());
         }
-        if is_late {
-            return Err(Failure::failed(anyhow!(
-                "the spec is applied, but the new files are not installed for {}: the node keeps trying, and its log says why",
-                output::first_paths(&awaiting)
-            )));
-        }
-        sleep(POLL_EVERY).await;
-    }
+        watch.poll(connection, &root).await
+    };
+    let what = format!("the nodes to confirm the applied spec of {root}");
+    until(&what, since, limit.time(), poll).await
 }
 
-/// Whether each run awaits files, by the last answer of its node. A slow node misses some requests.
-#[derive(Default)]
-struct FileAnswers(BTreeMap<Option<Incarnation>, bool>);
+struct NodeWatch {
+    expected: BTreeMap<Path, Expectation>,
+    /// A slow node misses some questions, so its last answer is kept.
+    runs: BTreeMap<Option<Incarnation>, RunWatch>,
+    rounds: u32,
+}
 
-impl FileAnswers {
-    /// Returns the children that await files, and those whose node has never answered.
-    fn judge(&mut self, rows: Vec<TreeRow>) -> (Vec<Path>, Vec<Path>) {
-        let mut awaiting = Vec::new();
-        let mut unknown = Vec::new();
+impl NodeWatch {
+    async fn poll(&mut self, connection: &Connection, root: &Path) -> Result<WaitProgress<Confirmation>, Failure> {
+        self.rounds += 1;
+        let asked = Instant::now();
+        let read = connection.usage(Some(root.clone()), Freshness::Linearizable).await?;
+        if !read.view.confirmed {
+            return Ok(WaitProgress::Unsure(unconfirmed(&read.view)));
+        }
+        let mut rows = read.value;
+        rows.retain(|row| row.pid.is_some() && matches!(row.state, State::Running | State::Started));
+        self.ask_singly(connection, &mut rows).await;
+
+        let mut checks = CheckResults::new();
+        let mut missing = BTreeMap::<_, Vec<Path>>::new();
+        let mut unconfirmed_files = Vec::new();
         for row in rows {
+            let Some((child, expected)) = expectation_of(&self.expected, &row.path) else {
+                continue;
+            };
+            let run = self.runs.entry(row.incarnation).or_default();
             if let Some(live) = &row.live {
-                self.0.insert(row.incarnation, live.awaits_files);
+                run.take_answer(expected, live, asked);
             }
-            match self.0.get(&row.incarnation) {
-                Some(true) => awaiting.push(row.path),
-                Some(false) => {}
-                None => unknown.push(row.path),
+            match &run.progress {
+                Progress::Done(None) => {}
+                Progress::Done(Some(Ok(()))) => _ = checks.entry(child).or_insert(Ok(())),
+                Progress::Done(Some(Err(why))) => _ = checks.insert(child, Err(why.clone())),
+                Progress::NoAnswer if !expected.needs_answer && !expected.has_files => {}
+                Progress::NoAnswer if !expected.needs_answer && self.rounds >= TRIES => {
+                    unconfirmed_files.push(row.path);
+                }
+                Progress::NoAnswer => missing.entry(expectation::NO_ANSWER).or_default().push(row.path),
+                Progress::Missing(what) => missing.entry(*what).or_default().push(row.path),
             }
         }
-        (awaiting, unknown)
+        if let Some((what, paths)) = missing.first_key_value()
+            && checks.values().all(Result::is_ok)
+        {
+            let paths = output::first_paths(paths);
+            return Ok(WaitProgress::NotYet(format!("{} {paths}{}", what.0, what.1)));
+        }
+        if !unconfirmed_files.is_empty() {
+            stderr::eprint_message(format_args!(
+                "pando: warning: no node has confirmed the reloaded files of {}: check them there",
+                output::first_paths(&unconfirmed_files)
+            ));
+        }
+        Ok(WaitProgress::There(Confirmation {
+            checks,
+            has_waited: self.rounds > 1,
+        }))
+    }
+
+    /// Asks for each run that lacks a needed answer. A node that stays silent gets only one question.
+    async fn ask_singly(&self, connection: &Connection, rows: &mut [TreeRow]) {
+        let mut by_node = BTreeMap::<Option<NodeName>, Vec<&mut TreeRow>>::new();
+        for row in rows {
+            let is_needed = expectation_of(&self.expected, &row.path).is_some_and(|(_, one)| one.needs_answer);
+            let is_done = self.runs.get(&row.incarnation).is_some_and(RunWatch::is_done);
+            if row.live.is_none() && is_needed && !is_done {
+                by_node.entry(row.node.clone()).or_default().push(row);
+            }
+        }
+        let ask_node = async |rows: Vec<&mut TreeRow>| {
+            for row in rows {
+                let read = look_briefly(connection.usage(Some(row.path.clone()), Freshness::Linearizable)).await;
+                let same_run = read.and_then(|mut read| read.value.pop_if(|now| now.incarnation == row.incarnation));
+                row.live = same_run.and_then(|now| now.live);
+                if row.live.is_none() {
+                    return;
+                }
+            }
+        };
+        stream::iter(by_node.into_values())
+            .for_each_concurrent(NODES_AT_ONCE, ask_node)
+            .await;
     }
 }
 
-/// Fails if a child fails a readiness check that this apply has changed. An apply that changes nothing may repeat such
-/// an apply, so it fails for any check. `passes` has the children whose check has got an HTTP status.
-pub fn ensure_new_checks_pass(changed: &Changed, passes: &BTreeMap<Path, bool>) -> Result<(), Failure> {
-    let mut untried = with_new_check(changed);
+/// Finds the process, pool or template that a run belongs to.
+fn expectation_of<'e>(all: &'e BTreeMap<Path, Expectation>, run: &Path) -> Option<(Path, &'e Expectation)> {
+    upwards(run).find_map(|child| all.get(&child).map(|expected| (child, expected)))
+}
+
+/// Fails if a child fails a readiness check that this deploy has changed. An apply that changes nothing may repeat such
+/// an apply, so it fails for any check.
+pub fn ensure_new_checks_pass(changed: &Changed, results: &CheckResults) -> Result<(), Failure> {
+    let new_checks = and_above(with_new_check(changed));
     let mut failing = Vec::new();
-    for (child, has_passed) in passes {
-        let is_new = untried.iter().any(|path| path.is_within(child));
-        untried.retain(|path| !path.is_within(child));
-        if !has_passed && (is_new || changed.differences.is_empty()) {
+    let mut first_cause = None;
+    for (child, result) in results {
+        if let Err(why) = result
+            && (new_checks.contains(child) || changed.differences.is_empty())
+        {
             failing.push(child.clone());
+            first_cause.get_or_insert(why);
         }
     }
+    if let Some(why) = first_cause {
+        return Err(Failure::failed(anyhow!(
+            "the spec is applied, but its readiness check fails for {} (it {why}): correct the program or the check, and \
+             apply again",
+            output::first_paths(&failing)
+        )));
+    }
+    let has_no_result = |path: &&Path| upwards(path).all(|child| !results.contains_key(&child));
+    let untried = Vec::from_iter(with_new_check(changed).filter(has_no_result).cloned());
     if !untried.is_empty() {
         stderr::eprint_message(format_args!(
-            "pando: this wait has no result of the new readiness check of {}, because that change restarts nothing",
-            output::first_paths(&Vec::from_iter(untried))
+            "pando: this wait has no result of the new readiness check of {}, because that change restarts nothing: \
+             `pando restart` tries it",
+            output::first_paths(&untried)
         ));
     }
-    if failing.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::failed(anyhow!(
-        "the spec is applied, but its readiness check fails for {}: correct the program or the check, and apply again",
-        output::first_paths(&failing)
-    )))
-}
-
-/// The members that keep running with a changed readiness check.
-fn with_new_check(changed: &Changed) -> BTreeSet<Path> {
-    let differences = changed.differences.iter();
-    differences
-        .filter(|one| one.what == DifferenceKind::Changed && one.keys.iter().any(|key| key == "ready"))
-        .map(|one| one.path.clone())
-        .collect()
+    Ok(())
 }

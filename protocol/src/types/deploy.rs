@@ -128,6 +128,24 @@ impl Deployment {
     }
 }
 
+/// This is FNV-1a, which every build computes alike.
+fn hash_of(value: &impl Serialize) -> u64 {
+    let bytes = codec::encode::<FRAME_LIMIT>(value).unwrap_or_default();
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
+    })
+}
+
+impl ProcessSpec {
+    /// A hash of the readiness check and of the files with `reload = true`. Both can change without a restart, so a
+    /// client compares the hash to learn whether a node has got such a change.
+    pub fn settings_hash(&self) -> u64 {
+        let reloaded = self.files.iter().filter(|file| self.reloaded_files.contains(&file.to));
+        let files = Vec::from_iter(reloaded.map(|file| (&file.to, file.checksum, file.mode)));
+        hash_of(&(&self.ready, &self.checks().ready, files))
+    }
+}
+
 impl TreeSpec {
     /// A hash that identifies this spec. The sizes of pools do not count, because `pando scale` changes them.
     pub fn fingerprint(&self) -> u64 {
@@ -141,11 +159,7 @@ impl TreeSpec {
                 Arc::make_mut(process).has_new_archives = false;
             }
         });
-        // This is FNV-1a, which every build computes alike.
-        let bytes = codec::encode::<FRAME_LIMIT>(&spec).unwrap_or_default();
-        bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-            (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
-        })
+        hash_of(&spec)
     }
 
     /// Gives each pool the size that it has in `current`.

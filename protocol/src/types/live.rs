@@ -31,6 +31,27 @@ pub struct LiveRun {
     /// Whether the node has yet to install new files with `reload = true`. Only a query that asks for `usage` gets it.
     #[serde(default, with = "added::AwaitsFiles")]
     pub awaits_files: bool,
+    /// The last result of the readiness check, if that is repeated. Only a query that asks for `usage` gets it.
+    #[serde(default, with = "added::RecheckResult")]
+    pub recheck: Option<RecheckResult>,
+    /// A hash of the readiness check and of the files with `reload = true` that the node knows for this run. Only a query
+    /// that asks for `usage` gets it.
+    #[serde(default, with = "added::SettingsHash")]
+    pub settings_hash: Option<u64>,
+}
+
+/// The last result of a repeated readiness check.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum RecheckResult {
+    /// The check is new, and has no result yet.
+    #[default]
+    Pending,
+    /// The check has passed, and has failed less often since than its spec allows.
+    Passed,
+    /// The check has failed too often in a row. The text completes a sentence that begins with "the check".
+    Failed(String),
 }
 
 impl LiveRun {

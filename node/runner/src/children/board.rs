@@ -9,13 +9,13 @@ use pando_node_guard::procfs;
 use pando_node_host::threads::Pool;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::live::LiveRun;
-use pando_protocol::spec::Signal;
+use pando_protocol::spec::{ProcessSpec, Signal};
 use rustix::process::Pid;
 
 use super::notify::NoticeWatch;
 use super::outside_folders::OutsideFolders;
 use super::ports::PortBoard;
-use super::probe::ReadyStatus;
+use super::probe::ReadyOutcome;
 use super::secrets::SecretBoard;
 use super::usage::{ProcessTable, UsageMeter};
 use crate::task_streams::TaskBoard;
@@ -47,8 +47,34 @@ pub(super) struct ShownRun {
     pub main: Pid,
     pub notices: NoticeWatch,
     pub meter: UsageMeter,
-    pub ready_status: ReadyStatus,
+    pub settings: Mutex<ShownSettings>,
     pub awaits_files: AtomicBool,
+}
+
+/// The current spec of a run, and the outcome of the readiness check in it.
+#[derive(Debug, Clone)]
+pub(super) struct ShownSettings {
+    pub spec: Arc<ProcessSpec>,
+    pub ready_outcome: ReadyOutcome,
+}
+
+impl ShownRun {
+    fn settings(&self) -> MutexGuard<'_, ShownSettings> {
+        self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn with_usage(&self, processes: &ProcessTable) -> LiveRun {
+        // A new spec is shown after `awaits_files` is set, so it must be read first.
+        let ShownSettings { spec, ready_outcome } = self.settings().clone();
+        LiveRun {
+            usage: self.meter.read(processes),
+            ready_status: ready_outcome.status(),
+            awaits_files: self.awaits_files.load(Ordering::Relaxed),
+            recheck: spec.checks().ready.recheck.map(|_| ready_outcome.result()),
+            settings_hash: Some(spec.settings_hash()),
+            ..self.notices.shown()
+        }
+    }
 }
 
 impl RunBoard {
@@ -68,17 +94,12 @@ impl RunBoard {
                 .iter()
                 .filter(|(_, run)| below.as_ref().is_none_or(|top| run.path.is_within(top)));
             let figures = asked.map(|(incarnation, run)| {
-                let usage = with_usage.then(|| run.meter.read(&processes)).flatten();
-                (
-                    run.path.clone(),
-                    *incarnation,
-                    LiveRun {
-                        usage,
-                        ready_status: run.ready_status.get().filter(|_| with_usage),
-                        awaits_files: with_usage && run.awaits_files.load(Ordering::Relaxed),
-                        ..run.notices.shown()
-                    },
-                )
+                let live = if with_usage {
+                    run.with_usage(&processes)
+                } else {
+                    run.notices.shown()
+                };
+                (run.path.clone(), *incarnation, live)
             });
             figures.filter(|(_, _, live)| *live != LiveRun::default()).collect()
         };
@@ -109,6 +130,13 @@ impl RunBoard {
     pub(super) fn set_awaits_files(&self, incarnation: Incarnation, awaits: bool) {
         if let Some(run) = self.runs().get(&incarnation) {
             run.awaits_files.store(awaits, Ordering::Relaxed);
+        }
+    }
+
+    /// Shows that a run has another spec.
+    pub(super) fn set_settings(&self, incarnation: Incarnation, settings: ShownSettings) {
+        if let Some(run) = self.runs().get(&incarnation) {
+            *run.settings() = settings;
         }
     }
 

@@ -3,13 +3,13 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use pando_node_guard::messages::{EndedHow, RunEnding};
 use pando_node_host::threads::Pool;
 use pando_protocol::ids::Incarnation;
+use pando_protocol::live::RecheckResult;
 use pando_protocol::spec::Command;
 use rustix::pipe::PipeFlags;
 use tokio::net::unix::pipe::Receiver;
@@ -39,8 +39,8 @@ pub struct Prober {
     pub reporter: Reporter,
     /// The ports of the run.
     pub ports: Arc<RunPorts>,
-    /// Receives the status of each answer to the run's readiness check.
-    pub ready_status: ReadyStatus,
+    /// Receives each outcome of the run's readiness check.
+    pub ready_outcome: ReadyOutcome,
     /// Lets only one check command of the run execute at a time. A timeout kills whichever command is running, so
     /// without this lock it could kill that of another check.
     pub exclusive: Arc<tokio::sync::Mutex<()>>,
@@ -69,19 +69,33 @@ impl Prober {
     }
 }
 
-/// The HTTP status of the last answer to the readiness check of one run. Clones refer to the same value.
+/// The last outcome of one readiness check of a run. Clones refer to the same value.
 #[derive(Debug, Clone, Default)]
-pub struct ReadyStatus(Arc<AtomicU16>);
+pub struct ReadyOutcome(Arc<Mutex<(Option<u16>, RecheckResult)>>);
 
-impl ReadyStatus {
-    /// The status, unless the check has got no HTTP answer yet.
-    pub fn get(&self) -> Option<u16> {
-        Some(self.0.load(Ordering::Relaxed)).filter(|status| *status != 0)
+impl ReadyOutcome {
+    /// The HTTP status, unless the check has got no HTTP answer yet.
+    pub fn status(&self) -> Option<u16> {
+        self.lock().0
     }
 
     /// Replaces the status.
-    pub fn set(&self, status: Option<u16>) {
-        self.0.store(status.unwrap_or(0), Ordering::Relaxed);
+    pub fn set_status(&self, status: Option<u16>) {
+        self.lock().0 = status;
+    }
+
+    /// Whether the check has passed.
+    pub fn result(&self) -> RecheckResult {
+        self.lock().1.clone()
+    }
+
+    /// Replaces the result.
+    pub fn set_result(&self, result: CheckResult) {
+        self.lock().1 = result.map_or_else(RecheckResult::Failed, |()| RecheckResult::Passed);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Option<u16>, RecheckResult)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,7 +5,8 @@
 use std::future::pending;
 use std::time::Duration;
 
-use pando_protocol::spec::{Ready, ReadyOptions};
+use pando_protocol::live::RecheckResult;
+use pando_protocol::spec::{Ready, ReadyOptions, Recheck};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::network_check;
@@ -17,6 +18,9 @@ use crate::messages::RunReport;
 /// `LEAST_PROBE_LIMIT`. Without a timeout, one hanging check would use up the run's whole time to become ready.
 const PROBE_INTERVALS: u32 = 10;
 const LEAST_PROBE_LIMIT: Duration = Duration::from_secs(1);
+/// A changed check gets at least this many tries, with this pause between them.
+const LEAST_TRIES: u32 = 3;
+const TRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Waits until the run is ready or its readiness timeout expires, and reports which of the two happened.
 pub async fn await_readiness(ready: Ready, options: ReadyOptions, prober: Prober, notices: NoticeWatch) {
@@ -63,12 +67,16 @@ async fn until_ready(
 
 /// Repeats the readiness check of a run that is already ready, if its spec asks for that. Sends a report whenever the
 /// run becomes unready or ready again. This future runs until it is dropped.
-pub async fn recheck_readiness(ready: Ready, options: ReadyOptions, prober: Prober, is_failing: bool) {
+pub async fn recheck_readiness(
+    ready: Ready,
+    options: ReadyOptions,
+    prober: Prober,
+    notices: NoticeWatch,
+    is_failing: bool,
+) {
     let Some(recheck) = options.recheck else { return };
-    // The wait for a deploy that has changed the check reports its status, and must not need the first pause for that.
-    let is_http = matches!(&ready, Ready::Network { check, .. } if check.path.is_some());
-    if is_http && prober.ready_status.get().is_none() {
-        _ = probe(&ready, &options, &prober).await;
+    if prober.ready_outcome.result() == RecheckResult::Pending {
+        try_new_check(&ready, &options, recheck, &prober, &notices).await;
     }
     let mut failed = if is_failing { recheck.failures } else { 0 };
     loop {
@@ -76,9 +84,32 @@ pub async fn recheck_readiness(ready: Ready, options: ReadyOptions, prober: Prob
         let result = probe(&ready, &options, &prober).await;
         let was_unready = failed >= recheck.failures;
         failed = if result.is_ok() { 0 } else { failed.saturating_add(1) };
+        if failed >= recheck.failures {
+            prober.ready_outcome.set_result(result.clone());
+        }
         if was_unready != (failed >= recheck.failures) {
             prober.report(RunReport::Rechecked(result.err()));
         }
+    }
+}
+
+/// Gets the first result of a changed check for the wait of a deploy. These tries do not make the run unready.
+async fn try_new_check(
+    ready: &Ready,
+    options: &ReadyOptions,
+    recheck: Recheck,
+    prober: &Prober,
+    notices: &NoticeWatch,
+) {
+    let mut failed = 0;
+    while let Err(why) = probe(ready, options, prober).await {
+        // The same deploy may have changed a file that the check needs.
+        failed = if notices.shown().reloading { 0 } else { failed + 1 };
+        if failed >= recheck.failures.max(LEAST_TRIES) {
+            prober.ready_outcome.set_result(Err(why));
+            return;
+        }
+        sleep(TRY_PAUSE).await;
     }
 }
 
@@ -88,7 +119,7 @@ async fn probe(ready: &Ready, options: &ReadyOptions, prober: &Prober) -> CheckR
             .timeout
             .unwrap_or_else(|| interval.saturating_mul(PROBE_INTERVALS).max(LEAST_PROBE_LIMIT))
     };
-    match ready {
+    let result = match ready {
         Ready::Started | Ready::Notify { .. } => Ok(()),
         Ready::Exec { command, interval, .. } => prober.exec(command, limit(interval)).await,
         Ready::Network { check, interval, .. } => {
@@ -98,11 +129,15 @@ async fn probe(ready: &Ready, options: &ReadyOptions, prober: &Prober) -> CheckR
                 options.accept_4xx,
                 &prober.ports,
                 limit(interval),
-                |status| prober.ready_status.set(Some(status)),
+                |status| prober.ready_outcome.set_status(Some(status)),
             )
             .await
         }
+    };
+    if result.is_ok() {
+        prober.ready_outcome.set_result(Ok(()));
     }
+    result
 }
 
 /// Waits until the run's time to become ready is over. Returns that time, including the extensions that the run

@@ -108,13 +108,13 @@ impl LocalRun {
         output: RunOutput,
     ) -> Self {
         Self {
+            checks: RunChecks::new(rules.spec().clone()),
             rules,
             setup,
             ports: Arc::new(ports),
             drain: None,
             notices: notify.as_ref().map(NotifySocket::watch).unwrap_or_default(),
             notify,
-            checks: RunChecks::default(),
             listener: None,
             shown: None,
             secret,
@@ -213,6 +213,7 @@ impl LocalRun {
                 }
                 self.output.adapt(spec);
                 self.checks.follow_spec(spec);
+                services.board.set_settings(incarnation, self.checks.shown());
             }
             RunAction::AwaitWorker => {
                 if let Some(worker) = self.worker() {
@@ -283,7 +284,7 @@ impl LocalRun {
             main,
             notices: self.notices.clone(),
             meter: UsageMeter::new(self.setup.cgroup(), reaper, run.spec().resource_limits()),
-            ready_status: self.checks.ready_status(),
+            settings: self.checks.shown().into(),
             awaits_files: false.into(),
         };
         self.shown = Some(board.show(run.incarnation(), shown));
@@ -318,7 +319,7 @@ impl LocalRun {
             incarnation: self.rules.incarnation(),
             reporter: services.report.clone(),
             ports: self.ports.clone(),
-            ready_status: self.checks.ready_status(),
+            ready_outcome: self.checks.ready_outcome(),
             exclusive: Arc::default(),
         }
     }

@@ -300,6 +300,8 @@ fields! {
     // Health checks: 1150 to 1159.
     1150 ReadyStatus: Detail since 10, "the HTTP status of a readiness check";
     1151 AwaitsFiles: Detail since 10, "whether a run still lacks its new files";
+    1152 RecheckResult: Detail since 10, "the result of a repeated readiness check";
+    1153 SettingsHash: Detail since 10, "the hash of the settings that a run has got";
 
     // The node socket: 1140 to 1149.
     1140 PaddedListener: Detail since 10, "the second listener of a node socket with a short name";

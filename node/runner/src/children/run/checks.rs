@@ -1,6 +1,7 @@
 //! Runs the task and the probes that check the health of one run.
 
 use std::io;
+use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
 use pando_node_guard::messages::{RunEnding, ToGuard};
@@ -10,64 +11,89 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::rules::RunInput;
 use super::spawn;
+use crate::children::board::ShownSettings;
 use crate::children::guard_queue::GuardQueue;
 use crate::children::liveness::{await_trigger, watch_liveness};
 use crate::children::notify::NoticeWatch;
-use crate::children::probe::{Probe, ProbeRequest, Prober, ReadyStatus};
+use crate::children::probe::{Probe, ProbeRequest, Prober, ReadyOutcome};
 use crate::children::ready::{await_readiness, recheck_readiness};
 use crate::children::setup::RunSetup;
 use crate::messages::RunReport;
 
 /// The checks of one run.
-#[derive(Default)]
 pub struct RunChecks {
     /// The task that checks the run's readiness or liveness.
     task: Option<AbortOnDropHandle<()>>,
     /// The probe that starts once the running one has ended.
     next_probe: Option<ProbeRequest>,
     probe: Option<Probe>,
-    ready_status: ReadyStatus,
-    /// The request of the readiness check that `ready_status` belongs to.
-    ready_request: Option<(NetworkCheck, CheckHeaders)>,
+    ready_outcome: ReadyOutcome,
+    /// The spec that `ready_outcome` belongs to.
+    spec: Arc<ProcessSpec>,
 }
 
 impl RunChecks {
+    pub fn new(spec: Arc<ProcessSpec>) -> Self {
+        Self {
+            task: None,
+            next_probe: None,
+            probe: None,
+            ready_outcome: ReadyOutcome::default(),
+            spec,
+        }
+    }
+
     /// Replaces the task with one that waits until the run is ready.
     pub fn await_readiness(&mut self, spec: &ProcessSpec, prober: Prober, notices: NoticeWatch) {
-        self.follow_spec(spec);
         let options = spec.checks().ready.clone();
         self.task = Some(spawn(await_readiness(spec.ready.clone(), options, prober, notices)));
     }
 
     /// Replaces the task with one that checks a ready run.
     pub fn watch_health(&mut self, spec: &ProcessSpec, prober: Prober, notices: NoticeWatch, fails_recheck: bool) {
-        self.follow_spec(spec);
         let options = spec.checks().clone();
         let alive = spec.alive.as_deref().cloned();
         let trigger = (alive.is_none() && spec.notifies()).then(|| await_trigger(prober.clone(), notices.clone()));
         let accept_4xx = options.ready.accept_4xx && checks_one_url(spec);
-        let liveness =
-            alive.map(|alive| watch_liveness(alive, options.alive_headers, accept_4xx, prober.clone(), notices));
-        let readiness = recheck_readiness(spec.ready.clone(), options.ready, prober, fails_recheck);
+        let liveness = alive.map(|alive| {
+            watch_liveness(
+                alive,
+                options.alive_headers,
+                accept_4xx,
+                prober.clone(),
+                notices.clone(),
+            )
+        });
+        let readiness = recheck_readiness(spec.ready.clone(), options.ready, prober, notices, fails_recheck);
         self.task = Some(spawn(async {
             _ = tokio::join!(OptionFuture::from(liveness), OptionFuture::from(trigger), readiness);
         }));
     }
 
-    /// Forgets the status of the readiness check if that check sends another request with this spec.
-    pub fn follow_spec(&mut self, spec: &ProcessSpec) {
-        let request = match &spec.ready {
-            Ready::Network { check, .. } => Some(((**check).clone(), spec.checks().ready.headers.clone())),
-            Ready::Started | Ready::Exec { .. } | Ready::Notify { .. } => None,
-        };
-        if request != self.ready_request {
-            self.ready_status.set(None);
-            self.ready_request = request;
+    /// Forgets the outcome of the readiness check if this spec changes that check. The HTTP status stays if the check
+    /// sends the same request.
+    pub fn follow_spec(&mut self, spec: &Arc<ProcessSpec>) {
+        let old = std::mem::replace(&mut self.spec, spec.clone());
+        if old.ready == spec.ready && old.checks().ready == spec.checks().ready {
+            return;
+        }
+        // The task of the old check may still write to the old value.
+        let outcome = std::mem::take(&mut self.ready_outcome);
+        if request_of(&old) == request_of(spec) {
+            self.ready_outcome.set_status(outcome.status());
         }
     }
 
-    pub fn ready_status(&self) -> ReadyStatus {
-        self.ready_status.clone()
+    pub fn ready_outcome(&self) -> ReadyOutcome {
+        self.ready_outcome.clone()
+    }
+
+    /// What the rest of the node may know about the checks and the spec.
+    pub fn shown(&self) -> ShownSettings {
+        ShownSettings {
+            spec: self.spec.clone(),
+            ready_outcome: self.ready_outcome(),
+        }
     }
 
     /// Ends the task. A running probe continues.
@@ -113,6 +139,13 @@ impl RunChecks {
             prober.report(RunReport::Probe(next.command, next.reply));
         }
         Some(RunInput::ProbeEnded(result))
+    }
+}
+
+fn request_of(spec: &ProcessSpec) -> Option<(&NetworkCheck, &CheckHeaders)> {
+    match &spec.ready {
+        Ready::Network { check, .. } => Some((check, &spec.checks().ready.headers)),
+        Ready::Started | Ready::Exec { .. } | Ready::Notify { .. } => None,
     }
 }
 

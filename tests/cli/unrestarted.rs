@@ -1,0 +1,105 @@
+//! Tests that a wait judges the changes that restart nothing: reloaded files and repeated readiness checks.
+
+use std::fs;
+
+use pando_tests::cluster::Cluster;
+use pando_tests::needs;
+
+use super::init::Project;
+use super::one_node;
+
+/// It needs three seconds for a reload, and then copies its settings to `accepted`. Bad settings end it.
+const RELOADS: &str = r#"
+import os, signal, socket, sys, time
+node = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+node.connect(os.environ["NOTIFY_SOCKET"].replace("@", "\0", 1))
+def load(seconds):
+    time.sleep(seconds)
+    settings = open("settings").read()
+    if settings == "bad":
+        sys.exit("the settings are bad")
+    with open("accepted", "w") as accepted:
+        accepted.write(settings)
+    node.send(b"READY=1")
+def reload(*_):
+    node.send(b"RELOADING=1")
+    load(3)
+signal.signal(signal.SIGHUP, reload)
+load(0)
+while True:
+    time.sleep(99)
+"#;
+
+async fn reloading_child() -> (Project, Cluster) {
+    let spec = "name = 't'\n[[children]]\nid = 'c'\ncommand = ['python3', 'app.py']\nreload_signal = 'SIGHUP'\n\
+                ready.notify = true\nfiles = ['app.py', { from = 'settings', reload = true }]\n";
+    let project = Project::with(&[("pando.toml", spec), ("app.py", RELOADS), ("settings", "1")]);
+    let cluster = one_node().await;
+    project.apply(&cluster).with_code(0);
+    (project, cluster)
+}
+
+#[tokio::test]
+async fn an_apply_and_a_revert_wait_for_the_end_of_the_reload() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
+    let (project, cluster) = reloading_child().await;
+    let accepted = format!("/proc/{}/cwd/accepted", cluster.row("/t/c").await.pid.unwrap());
+
+    project.write("settings", "2");
+    project.apply(&cluster).with_code(0);
+    assert_eq!(fs::read_to_string(&accepted).unwrap(), "2");
+
+    project.on(&cluster, "revert t --wait").with_code(0);
+    assert_eq!(fs::read_to_string(&accepted).unwrap(), "1");
+}
+
+#[tokio::test]
+async fn a_changed_check_may_need_the_reload_of_the_same_apply() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
+    let (project, cluster) = reloading_child().await;
+    let check = "ready = { exec = ['grep', '1', 'accepted'], every = '1h' }\nalive = { notify = true, every = '1h' }";
+    project.edit_spec("ready.notify = true", check);
+    project.apply(&cluster).with_code(0);
+    let pid = cluster.row("/t/c").await.pid;
+
+    project.write("settings", "2");
+    project.edit_spec("'1',", "'2',");
+    project.apply(&cluster).with_code(0);
+    assert_eq!(cluster.row("/t/c").await.pid, pid);
+}
+
+#[tokio::test]
+async fn an_apply_fails_if_the_reloaded_file_ends_the_program() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
+    let (project, cluster) = reloading_child().await;
+    project.write("settings", "bad");
+    let ran = project.on(&cluster, "apply --wait --timeout 20s").with_code(1);
+    assert!(ran.stderr.contains("the settings are bad"), "{ran:?}");
+}
+
+#[tokio::test]
+async fn an_apply_waits_for_the_result_of_a_slow_changed_check() {
+    let spec = "name = 't'\n[[children]]\nid = 'c'\ncommand = ['sleep', '600']\n\
+                ready = { exec = ['sh', '-c', 'true'], every = '1h', timeout = '30s' }\n";
+    let project = Project::with(&[("pando.toml", spec)]);
+    let cluster = one_node().await;
+    project.apply(&cluster).with_code(0);
+    let pid = cluster.row("/t/c").await.pid;
+
+    project.edit_spec("'true'", "'sleep 1.5; exit 0'");
+    let passed = project.apply(&cluster).with_code(0);
+    assert!(!passed.stderr.contains("no result"), "{passed:?}");
+
+    project.edit_spec("exit 0", "exit 3");
+    for _first_and_repeated in 0..2 {
+        let failed = project.apply(&cluster).with_code(1);
+        assert!(failed.stderr.contains("readiness check fails for /t/c"), "{failed:?}");
+    }
+    assert_eq!(cluster.row("/t/c").await.pid, pid);
+}
