@@ -48,7 +48,7 @@ impl FileWatch {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::error!(
                             "this node waits with its stop, because {why}: free space on its disk; another stop signal \
-                             ends the node, and can lose the cluster's state"
+                             ends the node, except during an upgrade in place, and can lose the cluster's state"
                         );
                     }
                 } else if failing_since.get_or_insert_with(Instant::now).elapsed() >= REPAIR_LIMIT {
