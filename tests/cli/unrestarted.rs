@@ -1,9 +1,13 @@
 //! Tests that a wait judges the changes that restart nothing: reloaded files and repeated readiness checks.
 
 use std::fs;
+use std::time::Duration;
 
-use pando_tests::cluster::Cluster;
+use pando_protocol::view::State;
+use pando_tests::cluster::{Cluster, Options, SOON, Timers};
 use pando_tests::needs;
+use pando_tests::wait::wait_until;
+use rustix::process::Signal;
 
 use super::init::Project;
 use super::one_node;
@@ -73,6 +77,46 @@ async fn a_changed_check_may_need_the_reload_of_the_same_apply() {
 }
 
 #[tokio::test]
+async fn a_changed_check_does_not_pass_with_the_files_from_before_the_reload() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
+    let (project, cluster) = reloading_child().await;
+    let check = "ready = { exec = ['grep', '1', 'accepted'], every = '1h' }\nalive = { notify = true, every = '1h' }";
+    project.edit_spec("ready.notify = true", check);
+    project.apply(&cluster).with_code(0);
+
+    project.write("settings", "2");
+    project.edit_spec("'1',", "'^1',");
+    let failed = project.apply(&cluster).with_code(1);
+    assert!(failed.stderr.contains("readiness check fails for /t/c"), "{failed:?}");
+
+    // The old failure does not outlive the next reload.
+    project.write("settings", "1");
+    for _changed_and_repeated in 0..2 {
+        project.apply(&cluster).with_code(0);
+    }
+}
+
+#[tokio::test]
+async fn a_reload_that_never_ends_does_not_keep_a_failing_child_ready() {
+    if !needs::programs(&["python3"]) {
+        return;
+    }
+    let (project, cluster) = reloading_child().await;
+    let check = "ready = { exec = ['true'], every = '1s' }\nalive = { notify = true, every = '1h' }";
+    project.edit_spec("ready.notify = true", check);
+    project.write("app.py", &RELOADS.replace("load(3)", "load(600)"));
+    project.apply(&cluster).with_code(0);
+
+    project.write("settings", "2");
+    project.edit_spec("'true'", "'false'");
+    project.on(&cluster, "apply").with_code(0);
+    let state = async || cluster.row("/t/c").await.state;
+    wait_until("the child to be unready", SOON, state, |state| *state == State::Started).await;
+}
+
+#[tokio::test]
 async fn an_apply_fails_if_the_reloaded_file_ends_the_program() {
     if !needs::programs(&["python3"]) {
         return;
@@ -102,4 +146,32 @@ async fn an_apply_waits_for_the_result_of_a_slow_changed_check() {
         assert!(failed.stderr.contains("readiness check fails for /t/c"), "{failed:?}");
     }
     assert_eq!(cluster.row("/t/c").await.pid, pid);
+}
+
+#[tokio::test]
+async fn an_apply_does_not_succeed_while_the_node_of_a_changed_check_is_silent() {
+    let spec = "name = 't'\n[[children]]\nid = 'c'\ncommand = ['sleep', '600']\nplace.require = ['host=n2']\n\
+                ready = { exec = ['sh', '-c', 'true'], every = '1h' }\n";
+    let project = Project::with(&[("pando.toml", spec)]);
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        agents: 1,
+        // The tree stays whole while the lease of the silent node lasts.
+        timers: Timers::Lease(Duration::from_secs(60)),
+        own_flags: |name| vec![format!("--label=host={name}")],
+        ..Options::default()
+    })
+    .await;
+    project.apply(&cluster).with_code(0);
+
+    cluster.node("n2").signal(Signal::STOP);
+    project.edit_spec("'true'", "'exit 0'");
+    let silent = project.on(&cluster, "apply --wait --timeout 8s");
+    let repeated = project.on(&cluster, "apply --wait --timeout 8s");
+    cluster.node("n2").signal(Signal::CONT);
+    for ran in [silent, repeated] {
+        let ran = ran.with_code(1);
+        assert!(ran.stderr.contains("no node has answered for /t/c"), "{ran:?}");
+    }
+    project.apply(&cluster).with_code(0);
 }

@@ -9,8 +9,8 @@ use pando_protocol::spec::TreeSpec;
 use tokio::time::Instant;
 
 use super::unrestarted::Confirmation;
-use super::{FailedWait, WaitLimit, unchecked, unrestarted};
-use crate::connection::{Connection, LONGEST_CALL, Read};
+use super::{FailedWait, WaitLimit, WaitProgress, unchecked, unrestarted};
+use crate::connection::{Connection, LONGEST_CALL, unconfirmed};
 use crate::exit::Failure;
 use crate::{human, output, stderr};
 
@@ -86,9 +86,9 @@ impl ChangeWait<'_> {
             note_beginning(&root, changed);
             return Ok(());
         }
-        let fingerprint = spec.fingerprint();
+        let fingerprint = Some(spec.fingerprint());
         let settled = self
-            .until_deployed(&root, self.begun, Some(fingerprint), healthy_for, changed)
+            .until_deployed(&root, self.begun, fingerprint, healthy_for, changed)
             .await?;
         self.confirm(spec, fingerprint, changed, settled).await
     }
@@ -99,20 +99,30 @@ impl ChangeWait<'_> {
             note_beginning(root, changed);
             return Ok(());
         }
-        let settled = self
-            .until_deployed(root, self.begun, None, Duration::ZERO, changed)
-            .await?;
-        let read = async {
-            // The spec comes without its secrets, so its own fingerprint can differ.
-            let fingerprint = self.connection.deployment(root.clone()).await?.confirmed()?.fingerprint;
+        let read = async || {
+            // The spec comes without its secrets, so its own fingerprint can differ. The wait below fails if somebody
+            // replaces the spec between these two questions.
+            let deployment = self.connection.deployment(root.clone()).await?;
             let spec = self.connection.spec(root.tree(), None, false, Freshness::Linearizable);
-            Ok((spec.await.and_then(Read::confirmed)?, fingerprint))
+            let spec = spec.await?;
+            Ok(
+                match [&deployment.view, &spec.view].iter().find(|view| !view.confirmed) {
+                    Some(view) => WaitProgress::Unsure(unconfirmed(view)),
+                    None => WaitProgress::There((spec.value, super::fingerprint_of(&deployment.value))),
+                },
+            )
         };
-        let (spec, fingerprint) = read.await.map_err(|why: Failure| {
-            why.context(format!(
-                "{root} is reverted and was whole, but its files and checks are not confirmed"
-            ))
-        })?;
+        let what = format!("the reverted spec of {root}");
+        let (spec, fingerprint) = super::until(&what, self.begun, self.limit.time(), read).await?;
+        let waited = super::until_deployed(
+            self.connection,
+            root,
+            self.begun,
+            self.limit,
+            fingerprint,
+            Duration::ZERO,
+        );
+        let settled = self.failed(root, changed).explain(waited.await).await?;
         self.confirm(&spec, fingerprint, changed, settled).await
     }
 
@@ -136,7 +146,7 @@ impl ChangeWait<'_> {
     async fn confirm(
         &self,
         spec: &TreeSpec,
-        fingerprint: u64,
+        fingerprint: Option<u64>,
         changed: &Changed,
         mut settled: Settled,
     ) -> Result<(), Failure> {
@@ -147,7 +157,7 @@ impl ChangeWait<'_> {
         // A child may have died of its new files.
         if has_waited && checks.values().all(Result::is_ok) {
             settled = self
-                .until_deployed(&root, since(), Some(fingerprint), Duration::ZERO, changed)
+                .until_deployed(&root, since(), fingerprint, Duration::ZERO, changed)
                 .await?;
         }
         for (child, result) in unchecked::note(self.connection, spec, &root, &settled).await {

@@ -14,7 +14,7 @@ use pando_protocol::view::{State, TreeRow};
 use tokio::time::{Instant, sleep};
 
 use self::expectation::{Expectation, Progress, RunWatch, and_above, upwards, with_new_check};
-use super::{WaitLimit, WaitProgress, look_briefly, until};
+use super::{WaitLimit, WaitProgress, fingerprint_of, look_briefly, until};
 use crate::connection::{Connection, unconfirmed};
 use crate::exit::Failure;
 use crate::{output, stderr};
@@ -44,7 +44,7 @@ pub struct Confirmation {
 pub async fn await_nodes(
     connection: &Connection,
     spec: &TreeSpec,
-    fingerprint: u64,
+    fingerprint: Option<u64>,
     changed: &Changed,
     since: Instant,
     limit: WaitLimit,
@@ -62,7 +62,8 @@ pub async fn await_nodes(
         if watch.rounds > 0 {
             sleep(EXTRA_PAUSE).await;
             let read = connection.deployment(root.clone()).await?;
-            if read.view.confirmed && read.value.fingerprint != fingerprint {
+            let both = fingerprint.zip(fingerprint_of(&read.value));
+            if read.view.confirmed && both.is_some_and(|(own, now)| own != now) {
                 return Ok(WaitProgress::There(Confirmation {
                     checks: CheckResults::new(),
                     has_waited: true,
@@ -105,11 +106,13 @@ impl NodeWatch {
             if let Some(live) = &row.live {
                 run.take_answer(expected, live, asked);
             }
+            if run.is_on_old_node && expected.awaits_reload {
+                unconfirmed_files.push(row.path.clone());
+            }
             match &run.progress {
                 Progress::Done(None) => {}
                 Progress::Done(Some(Ok(()))) => _ = checks.entry(child).or_insert(Ok(())),
                 Progress::Done(Some(Err(why))) => _ = checks.insert(child, Err(why.clone())),
-                Progress::NoAnswer if !expected.needs_answer && !expected.has_files => {}
                 Progress::NoAnswer if !expected.needs_answer && self.rounds >= TRIES => {
                     unconfirmed_files.push(row.path);
                 }

@@ -28,6 +28,7 @@ mod private_folders;
 mod probe;
 mod proxy_header;
 mod ready;
+mod ready_outcome;
 mod reloads;
 mod run;
 mod secrets;

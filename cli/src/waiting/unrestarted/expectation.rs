@@ -26,14 +26,12 @@ const NO_RESULT: Lack = ("the new readiness check has no result for", "");
 
 /// What the wait expects of the runs of one process, pool or template.
 pub struct Expectation {
-    /// Whether the runs have files with `reload = true`. An earlier deploy may have changed them.
-    pub has_files: bool,
     /// Whether the wait fails if a node stays silent.
     pub needs_answer: bool,
     /// Whether this deploy makes the runs reload.
     reloads: bool,
     /// Whether the wait lasts while a run says that it reloads.
-    awaits_reload: bool,
+    pub awaits_reload: bool,
     awaits_check: bool,
     /// The hash of the new settings, if that is known.
     hash: Option<u64>,
@@ -52,19 +50,19 @@ impl Expectation {
             let has_files = !process.reloaded_files.is_empty();
             let is_repeated = options.recheck.is_some();
             let reloads = has_files && new_files.contains(&child);
-            let has_new_check = is_repeated && new_checks.contains(&child);
+            let awaits_check = is_repeated && (may_repeat || new_checks.contains(&child));
             let awaits_reload = reloads || (has_files && may_repeat);
             // A job that runs keeps its old spec.
             let knows_hash = process.job.is_none() && options.headers.values().all(|value| value != HIDDEN);
             let expectation = Self {
-                has_files,
-                needs_answer: awaits_reload || has_new_check,
+                needs_answer: awaits_reload || awaits_check,
                 reloads,
                 awaits_reload,
-                awaits_check: has_new_check || (is_repeated && may_repeat),
+                awaits_check,
                 hash: knows_hash.then(|| process.settings_hash()),
             };
-            if expectation.has_files || expectation.awaits_check {
+            // An earlier deploy may have changed the files.
+            if has_files || awaits_check {
                 all.insert(child, expectation);
             }
         }
@@ -108,6 +106,8 @@ pub enum Progress {
 #[derive(Default)]
 pub struct RunWatch {
     pub progress: Progress,
+    /// Nodes before release 0.10 do not say whether they have installed the files.
+    pub is_on_old_node: bool,
     /// When the node has first said that the files are installed.
     installed_at: Option<Instant>,
 }
@@ -119,6 +119,7 @@ impl RunWatch {
 
     /// Takes the answer to a question that was sent at the time `asked`.
     pub fn take_answer(&mut self, expected: &Expectation, live: &LiveRun, asked: Instant) {
+        self.is_on_old_node = live.settings_hash.is_none();
         self.progress = self.judge(expected, live, asked);
     }
 
@@ -155,7 +156,6 @@ mod tests {
     #[test]
     fn the_result_of_the_old_check_does_not_count_for_the_new_one() {
         let expected = Expectation {
-            has_files: false,
             needs_answer: true,
             reloads: false,
             awaits_reload: false,

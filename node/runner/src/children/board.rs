@@ -15,7 +15,7 @@ use rustix::process::Pid;
 use super::notify::NoticeWatch;
 use super::outside_folders::OutsideFolders;
 use super::ports::PortBoard;
-use super::probe::ReadyOutcome;
+use super::ready_outcome::ReadyOutcome;
 use super::secrets::SecretBoard;
 use super::usage::{ProcessTable, UsageMeter};
 use crate::task_streams::TaskBoard;
@@ -66,10 +66,12 @@ impl ShownRun {
     fn with_usage(&self, processes: &ProcessTable) -> LiveRun {
         // A new spec is shown after `awaits_files` is set, so it must be read first.
         let ShownSettings { spec, ready_outcome } = self.settings().clone();
+        // The old result is forgotten before this turns false, so the result must be read later.
+        let awaits_files = self.awaits_files.load(Ordering::Acquire);
         LiveRun {
             usage: self.meter.read(processes),
             ready_status: ready_outcome.status(),
-            awaits_files: self.awaits_files.load(Ordering::Relaxed),
+            awaits_files,
             recheck: spec.checks().ready.recheck.map(|_| ready_outcome.result()),
             settings_hash: Some(spec.settings_hash()),
             ..self.notices.shown()
@@ -126,10 +128,13 @@ impl RunBoard {
             .all(|key| mask(key).is_some_and(|mask| mask & (1 << (signal.0 - 1)) == 0))
     }
 
-    /// Shows whether a run still lacks the new content of its files.
+    /// Shows whether a run still lacks the new content of its files. Once it has them, its readiness check is tried again.
     pub(super) fn set_awaits_files(&self, incarnation: Incarnation, awaits: bool) {
         if let Some(run) = self.runs().get(&incarnation) {
-            run.awaits_files.store(awaits, Ordering::Relaxed);
+            if !awaits {
+                run.settings().ready_outcome.forget_result();
+            }
+            run.awaits_files.store(awaits, Ordering::Release);
         }
     }
 

@@ -3,13 +3,12 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use pando_node_guard::messages::{EndedHow, RunEnding};
 use pando_node_host::threads::Pool;
 use pando_protocol::ids::Incarnation;
-use pando_protocol::live::RecheckResult;
 use pando_protocol::spec::Command;
 use rustix::pipe::PipeFlags;
 use tokio::net::unix::pipe::Receiver;
@@ -17,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::ports::RunPorts;
+use super::ready_outcome::ReadyOutcome;
 use crate::messages::{Reporter, RunReport};
 
 /// The number of bytes that are kept of a health check's output. They become part of one line in `pando history`.
@@ -66,36 +66,6 @@ impl Prober {
     /// node is shutting down.
     pub fn report(&self, report: RunReport) {
         _ = self.reporter.send((self.incarnation, report));
-    }
-}
-
-/// The last outcome of one readiness check of a run. Clones refer to the same value.
-#[derive(Debug, Clone, Default)]
-pub struct ReadyOutcome(Arc<Mutex<(Option<u16>, RecheckResult)>>);
-
-impl ReadyOutcome {
-    /// The HTTP status, unless the check has got no HTTP answer yet.
-    pub fn status(&self) -> Option<u16> {
-        self.lock().0
-    }
-
-    /// Replaces the status.
-    pub fn set_status(&self, status: Option<u16>) {
-        self.lock().0 = status;
-    }
-
-    /// Whether the check has passed.
-    pub fn result(&self) -> RecheckResult {
-        self.lock().1.clone()
-    }
-
-    /// Replaces the result.
-    pub fn set_result(&self, result: CheckResult) {
-        self.lock().1 = result.map_or_else(RecheckResult::Failed, |()| RecheckResult::Passed);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (Option<u16>, RecheckResult)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -18,7 +18,7 @@ use crate::messages::RunReport;
 /// `LEAST_PROBE_LIMIT`. Without a timeout, one hanging check would use up the run's whole time to become ready.
 const PROBE_INTERVALS: u32 = 10;
 const LEAST_PROBE_LIMIT: Duration = Duration::from_secs(1);
-/// A changed check gets at least this many tries, with this pause between them.
+/// A check without a result gets at least this many tries, with this pause between them.
 const LEAST_TRIES: u32 = 3;
 const TRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -27,37 +27,38 @@ pub async fn await_readiness(ready: Ready, options: ReadyOptions, prober: Prober
     let (Ready::Exec { within, .. } | Ready::Network { within, .. } | Ready::Notify { within }) = ready else {
         return;
     };
+    let check = Check {
+        ready: &ready,
+        options: &options,
+        prober: &prober,
+        notices: &notices,
+    };
     let mut failure = None;
     let late = tokio::select! {
         biased;
-        () = until_ready(&ready, &options, &prober, notices.clone(), &mut failure) => None,
+        () = until_ready(&check, &mut failure) => None,
         allowed = until_too_late(within, &notices) => Some(allowed),
     };
     prober.report(late.map_or(RunReport::Ready, |allowed| RunReport::Unready(allowed, failure)));
 }
 
-async fn until_ready(
-    ready: &Ready,
-    options: &ReadyOptions,
-    prober: &Prober,
-    mut notices: NoticeWatch,
-    failure: &mut Option<String>,
-) {
-    match ready {
+async fn until_ready(check: &Check<'_>, failure: &mut Option<String>) {
+    match check.ready {
         Ready::Started => pending().await,
         Ready::Notify { .. } => {
+            let mut notices = check.notices.clone();
             while !notices.now().is_ready {
                 notices.changed().await;
             }
         }
         Ready::Exec { interval, .. } => {
-            while probe(ready, options, prober).await.is_err() {
+            while check.try_once().await.is_err() {
                 sleep(*interval).await;
             }
         }
         Ready::Network { interval, .. } => {
             *failure = Some("got no answer".into());
-            while let Err(why) = probe(ready, options, prober).await {
+            while let Err(why) = check.try_once().await {
                 *failure = Some(why);
                 sleep(*interval).await;
             }
@@ -75,41 +76,88 @@ pub async fn recheck_readiness(
     is_failing: bool,
 ) {
     let Some(recheck) = options.recheck else { return };
-    if prober.ready_outcome.result() == RecheckResult::Pending {
-        try_new_check(&ready, &options, recheck, &prober, &notices).await;
-    }
-    let mut failed = if is_failing { recheck.failures } else { 0 };
-    loop {
-        sleep(recheck.every).await;
-        let result = probe(&ready, &options, &prober).await;
-        let was_unready = failed >= recheck.failures;
-        failed = if result.is_ok() { 0 } else { failed.saturating_add(1) };
-        if failed >= recheck.failures {
-            prober.ready_outcome.set_result(result.clone());
-        }
-        if was_unready != (failed >= recheck.failures) {
-            prober.report(RunReport::Rechecked(result.err()));
-        }
-    }
+    let check = Check {
+        ready: &ready,
+        options: &options,
+        prober: &prober,
+        notices: &notices,
+    };
+    tokio::join!(check.try_while_pending(recheck), check.repeat(recheck, is_failing));
 }
 
-/// Gets the first result of a changed check for the wait of a deploy. These tries do not make the run unready.
-async fn try_new_check(
-    ready: &Ready,
-    options: &ReadyOptions,
-    recheck: Recheck,
-    prober: &Prober,
-    notices: &NoticeWatch,
-) {
-    let mut failed = 0;
-    while let Err(why) = probe(ready, options, prober).await {
-        // The same deploy may have changed a file that the check needs.
-        failed = if notices.shown().reloading { 0 } else { failed + 1 };
-        if failed >= recheck.failures.max(LEAST_TRIES) {
-            prober.ready_outcome.set_result(Err(why));
-            return;
+/// The readiness check of one run.
+struct Check<'r> {
+    ready: &'r Ready,
+    options: &'r ReadyOptions,
+    prober: &'r Prober,
+    notices: &'r NoticeWatch,
+}
+
+impl Check<'_> {
+    async fn repeat(&self, recheck: Recheck, is_failing: bool) {
+        let outcome = &self.prober.ready_outcome;
+        let mut failed = if is_failing { recheck.failures } else { 0 };
+        loop {
+            sleep(recheck.every).await;
+            let began = Instant::now();
+            let result = self.try_once().await;
+            let was_unready = failed >= recheck.failures;
+            failed = if result.is_ok() { 0 } else { failed.saturating_add(1) };
+            // A check without a result first gets all its tries.
+            if failed >= recheck.failures && outcome.result() != RecheckResult::Pending {
+                outcome.set_result(began, result.clone());
+            }
+            if was_unready != (failed >= recheck.failures) {
+                self.prober.report(RunReport::Rechecked(result.err()));
+            }
         }
-        sleep(TRY_PAUSE).await;
+    }
+
+    /// Gets a result for the wait of a deploy, whenever the check or the files of the run have changed. These tries do
+    /// not make the run unready.
+    async fn try_while_pending(&self, recheck: Recheck) {
+        let outcome = &self.prober.ready_outcome;
+        let mut failed = 0;
+        let mut counted_from = None;
+        loop {
+            let counts_from = outcome.until_pending().await;
+            if std::mem::replace(&mut counted_from, counts_from) != counts_from {
+                failed = 0;
+            }
+            if let Some(from) = counts_from {
+                sleep_until(from).await;
+            }
+            let began = Instant::now();
+            match self.try_once().await {
+                Err(why) if !self.is_reloading() => {
+                    failed += 1;
+                    if failed >= recheck.failures.max(LEAST_TRIES) {
+                        outcome.set_result(began, Err(why));
+                    }
+                }
+                Ok(()) | Err(_) => failed = 0,
+            }
+            if outcome.result() == RecheckResult::Pending {
+                sleep(TRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// Notes a success in the outcome, unless the program may have answered with its old files.
+    async fn try_once(&self) -> CheckResult {
+        let began = Instant::now();
+        let was_reloading = self.is_reloading();
+        let result = probe(self.ready, self.options, self.prober).await;
+        if result.is_ok() && !was_reloading {
+            self.prober.ready_outcome.set_result(began, Ok(()));
+        }
+        result
+    }
+
+    /// A reload that never ends counts only as long as it does for the liveness check.
+    fn is_reloading(&self) -> bool {
+        let excused_until = self.notices.now().excused_until();
+        self.notices.shown().reloading && excused_until.is_some_and(|until| until > Instant::now())
     }
 }
 
@@ -119,7 +167,7 @@ async fn probe(ready: &Ready, options: &ReadyOptions, prober: &Prober) -> CheckR
             .timeout
             .unwrap_or_else(|| interval.saturating_mul(PROBE_INTERVALS).max(LEAST_PROBE_LIMIT))
     };
-    let result = match ready {
+    match ready {
         Ready::Started | Ready::Notify { .. } => Ok(()),
         Ready::Exec { command, interval, .. } => prober.exec(command, limit(interval)).await,
         Ready::Network { check, interval, .. } => {
@@ -133,11 +181,7 @@ async fn probe(ready: &Ready, options: &ReadyOptions, prober: &Prober) -> CheckR
             )
             .await
         }
-    };
-    if result.is_ok() {
-        prober.ready_outcome.set_result(Ok(()));
     }
-    result
 }
 
 /// Waits until the run's time to become ready is over. Returns that time, including the extensions that the run

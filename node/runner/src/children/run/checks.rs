@@ -15,8 +15,9 @@ use crate::children::board::ShownSettings;
 use crate::children::guard_queue::GuardQueue;
 use crate::children::liveness::{await_trigger, watch_liveness};
 use crate::children::notify::NoticeWatch;
-use crate::children::probe::{Probe, ProbeRequest, Prober, ReadyOutcome};
+use crate::children::probe::{Probe, ProbeRequest, Prober};
 use crate::children::ready::{await_readiness, recheck_readiness};
+use crate::children::ready_outcome::ReadyOutcome;
 use crate::children::setup::RunSetup;
 use crate::messages::RunReport;
 
