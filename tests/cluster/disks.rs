@@ -184,11 +184,7 @@ fn the_only_voter_that_stops_waits_for_room_to_save_its_state() {
 fn the_only_voter_that_stops_waits_for_a_slow_reading_of_its_files() {
     in_namespace(async {
         let mut cluster = only_voter(&[]).await;
-        let data = cluster.node("n1").data();
-        // The reading of a named pipe lasts until somebody writes to it.
-        let made = std::process::Command::new("mkfifo").arg(data.join("pipe")).status();
-        assert!(made.unwrap().success());
-        fs::rename(data.join("pipe"), data.join("node.id")).unwrap();
+        stall_the_reading(&mut cluster);
         cluster.node("n1").terminate();
         tokio::time::sleep(Duration::from_secs(10)).await;
         assert!(cluster.node("n1").is_running(), "{}", cluster.node("n1").log_tail(50));
@@ -360,6 +356,14 @@ async fn stop_after_deleted_log(has_waiting_write: bool) {
         cluster.has_problem("voter_damaged", "cannot repair").await;
     }
     stop_and_expect(cluster, &written).await;
+}
+
+/// Replaces a file of the voter with a named pipe, whose reading lasts until somebody writes to it.
+pub fn stall_the_reading(cluster: &mut Cluster) {
+    let data = cluster.node("n1").data();
+    let made = std::process::Command::new("mkfifo").arg(data.join("pipe")).status();
+    assert!(made.unwrap().success());
+    fs::rename(data.join("pipe"), data.join("node.id")).unwrap();
 }
 
 fn stop_until_it_waits(cluster: &mut Cluster) {

@@ -1,7 +1,7 @@
 //! Tests voters whose files are damaged, while they are stopped or while they run.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,10 +9,12 @@ use pando_protocol::mail::NewMessage;
 use pando_protocol::message::Change;
 use pando_protocol::problem::Problem;
 use pando_tests::cluster::{Cluster, Options, SOON, path, said};
+use pando_tests::programs;
 use pando_tests::wait::{pass, wait_until, wait_until_blocking};
 
 use super::survivors::backup_of_folder;
 use super::{kill, move_away, pando, start, wait_for_ids, wait_for_log, wait_for_voters, wait_until_up};
+use crate::disks::stall_the_reading;
 
 const ALL: [&str; 3] = ["n1", "n2", "n3"];
 /// With `--log-size 1`, a message of this size fills a file of the log.
@@ -217,19 +219,43 @@ async fn the_only_voter_repairs_its_files_from_memory() {
         cluster.has_problem("voter_repaired", &format!("data/{name}")).await;
     }
     kill(&mut cluster, &["n1"]);
-    start(&mut cluster, &["n1"]);
+    start_with_pending_upgrade(&mut cluster);
     assert_messages(&cluster, sent);
 
     // Only a reading finds these bits, and both an upgrade and a stop begin with one.
-    wait_until_up(&mut cluster, &["n1"]);
     flip_bit(&data.join("snapshot"));
-    cluster.done(&["node", "upgrade", "n1", "--force"]);
+    let said = cluster.done(&["node", "upgrade", "n1"]);
+    assert!(!said.contains("already runs"), "{said}");
     send(&cluster, 1, 10).await;
     harm_end(&data, |bytes, end| bytes[end] ^= 1);
     cluster.node("n1").terminate();
     cluster.node("n1").wait_for_end();
     start(&mut cluster, &["n1"]);
     assert_messages(&cluster, sent + 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for the 30 s that an upgrade gives the reading; `.ci/long` runs it"]
+async fn the_only_voter_refuses_an_upgrade_in_place_until_it_has_read_its_files() {
+    let mut cluster = with_mailbox(1).await;
+    kill(&mut cluster, &["n1"]);
+    start_with_pending_upgrade(&mut cluster);
+    stall_the_reading(&mut cluster);
+    let (code, text) = said(&cluster.cli(&["node", "upgrade", "n1"]));
+    assert_eq!(code, Some(1), "{text}");
+    assert!(text.contains("has not read its Raft state"), "{text}");
+    send(&cluster, 1, 10).await;
+}
+
+/// Starts n1 with another build, and then installs the usual one. An upgrade to the running build would do nothing.
+fn start_with_pending_upgrade(cluster: &mut Cluster) {
+    let link = cluster.folder().join("pando-node");
+    symlink(env!("CARGO_BIN_EXE_other-node"), &link).unwrap();
+    cluster.node("n1").set_program(link.clone());
+    start(cluster, &["n1"]);
+    wait_until_up(cluster, &["n1"]);
+    fs::remove_file(&link).unwrap();
+    symlink(programs::folder().join("pando-node").canonicalize().unwrap(), &link).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
