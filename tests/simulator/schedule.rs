@@ -29,7 +29,7 @@ pub const WAN_SCALE: u64 = 10;
 pub const SMALL_LOG_BYTES: u64 = 2 << 10;
 
 /// The rules of the last four releases.
-const RELEASED_RULES: [u32; 4] = [7, 8, 9, 6];
+const RELEASED_RULES: [u32; 4] = [7, 8, 9, 10];
 
 /// The shape of a cluster. The voters come first, and then the agents. The last agent may be made a voter.
 #[derive(Debug, Clone)]

@@ -14,7 +14,7 @@ use crate::state::cluster::{Cluster, Node};
 
 /// The newest version of the state machine's behavior that this build supports. Raise it right after a release,
 /// together with the version in `Cargo.toml`.
-pub const RULES: u32 = RULES_10;
+pub const RULES: u32 = RULES_11;
 
 /// The version of release 0.2. A new cluster begins at version 1, and is raised from there.
 const RULES_2: u32 = 2;
@@ -32,8 +32,10 @@ const RULES_7: u32 = 7;
 const RULES_8: u32 = 8;
 /// The version of release 0.9.
 const RULES_9: u32 = 9;
-/// The version of release 0.10. It is the only one that may still change.
+/// The version of release 0.10.
 const RULES_10: u32 = 10;
+/// The version of release 0.11. It is the only one that may still change.
+const RULES_11: u32 = 11;
 
 /// One change of behavior, with the first version of the rules that has it.
 #[derive(Debug, Clone, Copy)]
