@@ -1,10 +1,18 @@
-//! Lets tests count the work of the rules without a clock. In a release build this compiles to nothing.
+//! Lets tests count the work of the rules without a clock, and watch or force their conditions on versions.
+//! In a release build this compiles to nothing.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::panic::Location;
+
+/// The place in the source at which the rules ask whether a version has a change.
+pub type Condition = &'static Location<'static>;
 
 thread_local! {
     static VISITS: Cell<u64> = const { Cell::new(0) };
     static BATCH: Cell<usize> = const { Cell::new(CHORE_BATCH) };
+    static FORCED: Cell<Option<Condition>> = const { Cell::new(None) };
+    static OLD_BRANCHES: RefCell<Option<BTreeSet<Condition>>> = const { RefCell::new(None) };
 }
 
 /// Counts one visit by the rules to a member, a worker, a dead letter or an entry of a queue.
@@ -18,6 +26,37 @@ pub(crate) fn count_visit() {
 /// The number of visits that this thread has counted so far.
 pub fn visits() -> u64 {
     VISITS.get()
+}
+
+/// Notes that the calling condition is about to take its old branch. Returns whether a test forces the new one instead.
+#[inline]
+#[cfg_attr(instrumented, track_caller)]
+pub(crate) fn skips_old_branch() -> bool {
+    if !cfg!(instrumented) {
+        return false;
+    }
+    let condition = Location::caller();
+    OLD_BRANCHES.with_borrow_mut(|taken| {
+        if let Some(taken) = taken {
+            taken.insert(condition);
+        }
+    });
+    FORCED.get() == Some(condition)
+}
+
+/// Runs `body`, and returns the conditions that have taken their old branch on this thread meanwhile.
+pub fn old_branches_of(body: impl FnOnce()) -> BTreeSet<Condition> {
+    OLD_BRANCHES.set(Some(BTreeSet::new()));
+    body();
+    OLD_BRANCHES.take().unwrap_or_default()
+}
+
+/// Runs `body` while one condition is always true on this thread, as if its old branch were deleted.
+pub fn without_old_branch<T>(condition: Condition, body: impl FnOnce() -> T) -> T {
+    let before = FORCED.replace(Some(condition));
+    let result = body();
+    FORCED.set(before);
+    result
 }
 
 /// The most messages that a bulk operation on a mailbox, such as a purge, handles in one log entry. A test can lower

@@ -10,6 +10,7 @@ use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::ProcessSpec;
 
 use crate::command::{Command, EndProof};
+use crate::instrumentation::skips_old_branch;
 use crate::state::cluster::{Cluster, Node};
 
 /// The newest version of the state machine's behavior that this build supports. Raise it right after a release,
@@ -581,13 +582,15 @@ impl RuleChange {
     }
 
     /// Whether this version of the rules has the change.
+    #[cfg_attr(instrumented, track_caller)]
     pub fn is_in(self, version: u32) -> bool {
-        version >= self.0
+        version >= self.0 || skips_old_branch()
     }
 }
 
 impl Cluster {
     /// Whether the rules that the cluster follows have this change.
+    #[cfg_attr(instrumented, track_caller)]
     pub(crate) fn follows(&self, change: RuleChange) -> bool {
         change.is_in(self.head.rules)
     }
@@ -595,6 +598,7 @@ impl Cluster {
 
 impl Node {
     /// Whether this node's version of Pando has this change.
+    #[cfg_attr(instrumented, track_caller)]
     pub(crate) fn knows(&self, change: RuleChange) -> bool {
         change.is_in(self.rules)
     }

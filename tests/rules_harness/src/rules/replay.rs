@@ -35,8 +35,11 @@ pub fn restore(cluster: &Cluster) -> Result<Cluster, String> {
     from_parts(back.map_err(|error| error.to_string())?)
 }
 
-/// FNV-1a over the bytes of every part.
-fn hash(cluster: &Cluster) -> Result<u64, String> {
+/// The hash of a whole state: FNV-1a over the bytes of every part.
+///
+/// # Errors
+/// The state cannot be written.
+pub fn hash(cluster: &Cluster) -> Result<u64, String> {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for part in parts(cluster) {
         for byte in encode::<SECTION_LIMIT>(&part).map_err(|error| error.to_string())? {
