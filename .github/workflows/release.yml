@@ -107,10 +107,10 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
-          MANUAL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}/docs
+          SOURCES: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}
         run: |
           cat >notes.md <<END
-          [Installing]($MANUAL/installing.md) says which of the files below you need.
-          If you run a cluster, first read [Upgrading]($MANUAL/upgrading.md). It names the additions of this release, and what you must check.
+          [Installing]($SOURCES/docs/installing.md) says which of the files below you need.
+          The [changelog]($SOURCES/CHANGELOG.md) says what is new, and what you must do before you [upgrade]($SOURCES/docs/upgrading.md).
           END
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Pando ${GITHUB_REF_NAME#v}" --notes-file notes.md files/*
