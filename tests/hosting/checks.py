@@ -6,7 +6,7 @@ import os
 
 from manual.terminal import Failure
 
-from hosting.client import Client
+from harness.client import Client
 
 UPLOAD_BYTES = 20_000_000
 FORGED = "203.0.113.66"

@@ -6,10 +6,10 @@ from dataclasses import replace
 from manual.terminal import Failure
 from soaking.cluster import eventually
 from unattended import outside
-from unattended.machines import cut_power
+from harness.machines import cut_power
 
 from hosting.checks import FORGED_HEADERS, check_proxy, check_redirect, expect
-from hosting.client import Client
+from harness.client import Client
 from hosting.install import DEPLOY
 from hosting.recipes import edit, refused
 from hosting.traffic import without_failed_requests

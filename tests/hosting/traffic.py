@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from manual.terminal import Failure
 
-from hosting.client import Client
+from harness.client import Client
 
 # The seconds between two requests of one visitor.
 PAUSE = 0.05

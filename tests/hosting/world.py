@@ -5,11 +5,11 @@ from typing import Any
 
 from manual.terminal import Failure, Terminal
 from soaking.cluster import NotYet, eventually
-from unattended.machines import Machine, build_network
+from harness.machines import Machine, build_network
 from unattended.outside import NameServer
 
 from hosting.authority import Authority
-from hosting.client import Client
+from harness.client import Client
 
 HOSTS = ("blog.test", "www.blog.test")
 

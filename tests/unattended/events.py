@@ -6,7 +6,7 @@ from collections.abc import Callable
 from soaking.cluster import eventually
 
 from unattended import checks
-from unattended.machines import cut_power
+from harness.machines import cut_power
 from unattended.outside import Dependency
 from unattended.world import World
 

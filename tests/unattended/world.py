@@ -8,7 +8,7 @@ from typing import Any
 from manual.terminal import REPOSITORY, Failure, Terminal
 from soaking.cluster import NotYet, eventually
 
-from unattended.machines import Machine, build_network
+from harness.machines import Machine, build_network
 from unattended.outside import Dependency, NameServer, Webhook
 from unattended.visitor import Visitor
 
