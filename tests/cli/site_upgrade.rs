@@ -1,4 +1,4 @@
-//! Upgrades a busy database and its workers in place from a real release, and then applies the next spec edition.
+//! Upgrades a busy database and its workers in place from a real release, and then applies a spec with the new `pando`.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -51,17 +51,23 @@ fn site(release: &str, edition: u32, database: SocketAddr) -> String {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
 async fn an_upgrade_from_release_0_8_and_to_edition_3_loses_no_database_row_and_no_message() {
-    upgrade_site("0.8", 2).await;
+    upgrade_site("0.8", 2, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
 async fn an_upgrade_from_release_0_9_and_to_edition_4_loses_no_database_row_and_no_message() {
-    upgrade_site("0.9", 3).await;
+    upgrade_site("0.9", 3, 4).await;
 }
 
-/// Upgrades a site from a release whose newest edition is `edition`.
-async fn upgrade_site(release: &str, edition: u32) {
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn an_upgrade_from_release_0_10_restarts_no_database_and_loses_no_row_and_no_message() {
+    upgrade_site("0.10", 4, 4).await;
+}
+
+/// Upgrades a site whose spec has `edition` from a release, and then applies that spec with `next_edition`.
+async fn upgrade_site(release: &str, edition: u32, next_edition: u32) {
     if !needs::programs(&["python3", "bash"]) {
         return;
     }
@@ -86,9 +92,9 @@ async fn upgrade_site(release: &str, edition: u32) {
     wait_until("the new rules", SOON, rules, |rules| *rules == Some(RULES)).await;
     assert_eq!(cluster.row("/site/db").await.pid, before.pid);
 
-    let next = site(release, edition + 1, database);
+    let next = site(release, next_edition, database);
     let file = cluster.folder().join("site.toml");
-    if edition + 1 == 4 {
+    if (edition, next_edition) == (3, 4) {
         std::fs::write(&file, &next).unwrap();
         let (_, diff) = said(&cluster.cli(&["diff", "site.toml"]));
         assert!(diff.contains("needs a restart of /site/db: to postpone"), "{diff}");
@@ -99,9 +105,13 @@ async fn upgrade_site(release: &str, edition: u32) {
     }
     std::fs::write(&file, next).unwrap();
     cluster.done(&["apply", "site.toml", "--wait"]);
-    // Edition 3 changes the `on_disconnect` of the database, and edition 4 confines it. So it restarts once.
-    let after = cluster.runs_anew("/site/db", &before).await;
-    assert_eq!((&after.node, after.restarts), (&before.node, 0));
+    if next_edition == edition {
+        assert_eq!(cluster.row("/site/db").await.pid, before.pid);
+    } else {
+        // Edition 3 changes the `on_disconnect` of the database, and edition 4 confines it. So it restarts once.
+        let after = cluster.runs_anew("/site/db", &before).await;
+        assert_eq!((&after.node, after.restarts), (&before.node, 0));
+    }
     wait_for_further_rows(database).await;
 
     stop.cancel();
