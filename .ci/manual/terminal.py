@@ -23,14 +23,14 @@ class Failure(Exception):
     """A command did not do what the manual says."""
 
 
-def enter_private_network() -> None:
+def enter_private_network(*flags: str) -> None:
     """Restarts this script in a new network namespace, so that the examples can use fixed ports and addresses."""
     for program, package in (("unshare", "util-linux"), ("ip", "iproute2")):
         if not which(program):
             sys.exit(f"cannot create a private network because {program} is missing: install {package}")
     if INSIDE not in os.environ:
         user = ["--user", "--map-root-user"] if os.geteuid() else []
-        command = ["unshare", "--net", *user, sys.executable, *sys.argv]
+        command = ["unshare", "--net", *flags, *user, sys.executable, *sys.argv]
         os.execvpe("unshare", command, {**os.environ, INSIDE: "1", "PYTHONUTF8": "1"})
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 
@@ -53,7 +53,7 @@ class Terminal:
 
     def run(self, command: str) -> str:
         """Returns the output of a command, or raises Failure if the command fails."""
-        done = subprocess.run(
+        with subprocess.Popen(
             ["timeout", str(self.limit), "bash", "-o", "pipefail", "-c", command],
             cwd=self.home,
             env=self.environment,
@@ -61,10 +61,17 @@ class Terminal:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-        )
-        if done.returncode:
-            raise Failure(f"`{command}` exited with {done.returncode}:\n{done.stdout}")
-        return done.stdout
+        ) as process:
+            try:
+                output, _ = process.communicate()
+            except KeyboardInterrupt:
+                # `timeout` passes this signal on to all processes of the command.
+                process.terminate()
+                process.wait()
+                raise
+        if process.returncode:
+            raise Failure(f"`{command}` exited with {process.returncode}:\n{output}")
+        return output
 
     def until(self, command: str) -> str:
         """Repeats a command until it succeeds."""
