@@ -1,4 +1,4 @@
-"""A visitor of a site, who checks its certificate and never repeats a request."""
+"""An HTTP client that checks certificates and never repeats a request."""
 
 import base64
 import http.client
@@ -9,9 +9,11 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from manual.terminal import Failure
-from soaking.cluster import NotYet
+
+from harness.checks import NotYet
 
 # The seconds of silence after which a request has failed.
 TIMEOUT = 30
@@ -29,15 +31,15 @@ class Client:
     """Sends the requests for all host names to one node."""
 
     node: str
-    root: Path
+    root: Path | None = None
     timeout: float = TIMEOUT
 
-    def request(self, url: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> Answer:
-        """Sends a GET, or a POST if there is a body."""
+    def request(self, url: str, body: bytes | None = None, headers: dict[str, str] | None = None, method: str = "") -> Answer:
+        """Without a method, this sends a GET, or a POST if there is a body."""
         scheme, _, host, path = url.split("/", 3)
         with self.connect(host, is_secure=scheme == "https:") as stream, closing(http.client.HTTPConnection(host)) as connection:
             connection.sock = stream
-            connection.request("GET" if body is None else "POST", f"/{path}", body, headers or {})
+            connection.request(method or ("GET" if body is None else "POST"), f"/{path}", body, headers or {})
             response = connection.getresponse()
             return Answer(response.status, response.getheader("Location"), response.read().decode())
 
@@ -60,15 +62,25 @@ class Client:
 
     @contextmanager
     def connect(self, host: str, is_secure: bool) -> Iterator[socket.socket]:
+        name, _, port = host.partition(":")
         try:
-            with socket.create_connection((self.node, 443 if is_secure else 80), self.timeout) as plain:
+            with socket.create_connection((self.node, int(port or (443 if is_secure else 80))), self.timeout) as plain:
                 if is_secure:
-                    with ssl.create_default_context(cafile=self.root).wrap_socket(plain, server_hostname=host) as secure:
+                    with ssl.create_default_context(cafile=self.root).wrap_socket(plain, server_hostname=name) as secure:
                         yield secure
                 else:
                     yield plain
         except (OSError, http.client.HTTPException) as error:
             raise NotYet(f"{host} gives no answer through {self.node}: {error!r}") from error
+
+
+def fetch(method: str, url: str, headers: dict[str, str] | None = None, body: bytes | None = None) -> str:
+    """Asks the address in the URL itself, with little patience. Only a status that a fault can explain counts as `NotYet`."""
+    answer = Client(urlsplit(url).hostname or "", timeout=5).request(url, body, headers, method)
+    if answer.status >= 300:
+        kind = NotYet if answer.status in (409, 429, 503, 504) else Failure
+        raise kind(f"{method} {url} gets the status {answer.status}: {answer.text}")
+    return answer.text
 
 
 class WebSocket:

@@ -10,23 +10,12 @@ from pathlib import Path
 
 from manual.terminal import Failure, Terminal
 
-from unattended import outside
+from harness.checks import eventually
+from harness.cluster import Cluster
+from harness.network import NameServer, build_network
 
 # The packaged service allows a node this many seconds to stop.
 STOP_LIMIT = 45
-
-
-def build_network(terminal: Terminal) -> None:
-    """Needs a private network and private mounts. The empty /run holds the namespaces, and hides a local cache of names."""
-    resolver = Path("/etc/resolv.conf").resolve()
-    terminal.run("mount -n -t tmpfs tmpfs /run && mount -n -t tmpfs tmpfs /dev/shm")
-    if resolver.is_relative_to("/run"):
-        resolver.parent.mkdir(parents=True, exist_ok=True)
-        resolver.touch()
-    (terminal.home / "resolv.conf").write_text(f"nameserver {outside.ADDRESS}\n")
-    terminal.run("mount --bind resolv.conf /etc/resolv.conf")
-    terminal.run("ip link set lo up && ip link add switch address 02:00:00:00:00:fe up type bridge")
-    terminal.run(f"ip address add {outside.ADDRESS}/24 dev switch")
 
 
 class Machine:
@@ -34,7 +23,7 @@ class Machine:
         self.terminal = terminal
         self.name = f"n{number}"
         self.address = f"10.0.0.{number}"
-        self.endpoint = f"{self.name}.year.test:7400"
+        self.endpoint = f"{self.name}.site.test:7400"
         self.log = terminal.home / f"{self.name}.log"
         self.process: subprocess.Popen[bytes] | None = None
         terminal.run(f"ip netns add {self.name}")
@@ -42,7 +31,7 @@ class Machine:
         for step in (f"address add {self.address}/24 dev eth0", "link set eth0 up", "link set lo up"):
             terminal.run(f"ip -n {self.name} {step}")
 
-    def boot(self, prefix: str, voters: str, in_container: bool, with_cgroups: bool = False) -> None:
+    def boot(self, prefix: str, voters: str, in_container: bool, with_cgroups: bool) -> None:
         (self.terminal.home / f"{self.name}.boot").write_text(f"{uuid.uuid4()}\n")
         flags = f"--name {self.name} --identity {self.name} --data data/{self.name} --advertise {self.endpoint} --voters {voters}"
         flags += " --hide ca,admin"
@@ -82,11 +71,44 @@ class Machine:
     def processes(self) -> list[int]:
         return [int(pid) for pid in self.terminal.run(f"ip netns pids {self.name}").split()]
 
-    def check(self) -> None:
-        if self.process and self.process.poll() is not None:
-            raise Failure(f"{self.name} has exited with {self.process.returncode}")
-        if b"panicked" in self.log.read_bytes():
-            raise Failure(f"the log of {self.name} has a panic")
+
+class MachineCluster(Cluster):
+    """Machines with host names, whose nodes have the default certificates and timers."""
+
+    def __init__(self, terminal: Terminal, nodes: int, with_cgroups: bool = False) -> None:
+        build_network(terminal)
+        self.machines = [Machine(terminal, number + 1) for number in range(nodes)]
+        super().__init__(terminal, {machine.name: machine.log for machine in self.machines})
+        self.name_server = NameServer({machine.name: machine.address for machine in self.machines})
+        self.with_cgroups = with_cgroups
+        self.in_containers = False
+
+    def start(self) -> None:
+        nodes = " ".join(f"--node {machine.name}" for machine in self.machines)
+        endpoints = ",".join(f"{machine.address}:7400" for machine in self.machines)
+        self.terminal.run(f"mkdir data && pando certs --ca ca --cluster site {nodes}")
+        # The certificate of a person lasts a year by default, but `.ci/year` must still read the state on day 400.
+        self.terminal.run(f"pando certs --ca ca --admin --days 2y --endpoints {endpoints}")
+        self.boot()
+        eventually(self.check_nodes)
+
+    def boot(self) -> None:
+        voters = ",".join(f"{machine.name}={machine.endpoint}" for machine in self.machines)
+        for machine in self.machines:
+            machine.boot(self.prefix, voters, self.in_containers, self.with_cgroups)
+
+    def check_nodes(self, without: str | None = None) -> None:
+        self.check_no_crash()
+        super().check_nodes(without)
+
+    def check_no_crash(self) -> None:
+        for machine in self.machines:
+            if machine.process and machine.process.poll() is not None:
+                raise Failure(f"{machine.name} has exited with {machine.process.returncode}")
+        super().check_no_crash()
+
+    def close(self) -> None:
+        cut_power(self.machines)
 
 
 def cut_power(machines: list[Machine]) -> None:

@@ -2,8 +2,8 @@
 
 import json
 
+from harness.network import ADDRESS
 from manual.terminal import Terminal
-from unattended.outside import ADDRESS
 
 DIRECTORY = f"https://{ADDRESS}:14000/dir"
 

@@ -4,8 +4,7 @@ import hashlib
 import json
 import os
 
-from manual.terminal import Failure
-
+from harness.checks import expect
 from harness.client import Client
 
 UPLOAD_BYTES = 20_000_000
@@ -51,8 +50,3 @@ def check_proxy(client: Client, host: str, own_address: str) -> None:
 def check_redirect(client: Client, host: str) -> None:
     answer = client.request(f"http://{host}/a%20page?with=query")
     expect("the answer on port 80", (answer.status, answer.location), (308, f"https://{host}/a%20page?with=query"))
-
-
-def expect(what: str, found: object, wanted: object) -> None:
-    if found != wanted:
-        raise Failure(f"{what} is {found!r} instead of {wanted!r}")

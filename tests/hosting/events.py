@@ -3,13 +3,13 @@
 import time
 from dataclasses import replace
 
-from manual.terminal import Failure
-from soaking.cluster import eventually
-from unattended import outside
-from harness.machines import cut_power
-
-from hosting.checks import FORGED_HEADERS, check_proxy, check_redirect, expect
+from harness.checks import eventually, expect
 from harness.client import Client
+from harness.machines import cut_power
+from harness.network import ADDRESS
+from manual.terminal import Failure
+
+from hosting.checks import FORGED_HEADERS, check_proxy, check_redirect
 from hosting.install import DEPLOY
 from hosting.recipes import edit, refused
 from hosting.traffic import without_failed_requests
@@ -26,32 +26,32 @@ def visit(world: World) -> str:
     eventually(lambda: read_all_hosts(world.clients[0]))
     for client in world.clients:
         for host in HOSTS:
-            check_proxy(client, host, outside.ADDRESS)
-            expect("the client that Django sees", client.read(f"https://{host}/client", headers=FORGED_HEADERS), outside.ADDRESS)
+            check_proxy(client, host, ADDRESS)
+            expect("the client that Django sees", client.read(f"https://{host}/client", headers=FORGED_HEADERS), ADDRESS)
     return "Both names answer through each node, with a redirect, a WebSocket, an upload and the true client."
 
 
 def deploy(world: World) -> str:
-    before = incarnations(world)
+    before = world.incarnations(*BYSTANDERS)
     edit(world.terminal.home / "blog/blog/templates/index.html", "version 1", "version 2")
-    with without_failed_requests(world.clients, FIRST_PAGE) as traffic:
+    with without_failed_requests(world.clients, FIRST_PAGE) as versions:
         world.terminal.run(DEPLOY)
-    expect("the set of versions during the deploy", traffic.versions(), {"version 1", "version 2"})
-    expect("the list of runs after the deploy", incarnations(world), before)
-    return f"A deploy has failed none of {len(traffic.pages)} requests, and restarted neither the database nor the proxy."
+    expect("the set of versions during the deploy", set(versions), {"version 1", "version 2"})
+    expect("the list of runs after the deploy", world.incarnations(*BYSTANDERS), before)
+    return f"A deploy has failed none of {len(versions)} requests, and restarted neither the database nor the proxy."
 
 
 def deploy_broken_version(world: World) -> str:
-    before = incarnations(world)
+    before = world.incarnations(*BYSTANDERS)
     edit(world.terminal.home / "blog/blog/urls.py", "index.html", "indx.html")
-    with without_failed_requests(world.clients, FIRST_PAGE) as traffic:
+    with without_failed_requests(world.clients, FIRST_PAGE) as versions:
         output = refused(world.terminal, DEPLOY)
         world.terminal.run("pando revert blog --wait")
     if "halted" not in output or "500" not in output:
         raise Failure(f"`apply` does not say that the update has halted because of the status 500:\n{output}")
-    expect("the set of versions during the broken deploy", traffic.versions(), {"version 2"})
-    expect("the list of runs after the revert", incarnations(world), before)
-    return f"A version that answers with 500 was refused and reverted, and none of {len(traffic.pages)} requests has failed."
+    expect("the set of versions during the broken deploy", set(versions), {"version 2"})
+    expect("the list of runs after the revert", world.incarnations(*BYSTANDERS), before)
+    return f"A version that answers with 500 was refused and reverted, and none of {len(versions)} requests has failed."
 
 
 def kill_node_of_proxy(world: World) -> str:
@@ -61,7 +61,7 @@ def kill_node_of_proxy(world: World) -> str:
     world.point_names_at(survivor)
     client = Client(survivor.address, world.authority.root)
     pages, certificate = read_all_hosts(client), client.certificate(HOSTS[0])
-    world.terminal.until(f"pando cluster transfer {victim.name}")
+    world.make_leader(victim.name)
 
     began = time.monotonic()
     cut_power([victim])
@@ -92,7 +92,3 @@ def separate_proxy_from_database(world: World) -> None:
 
 def read_all_hosts(client: Client) -> list[str]:
     return [client.read(f"https://{host}/") for host in HOSTS]
-
-
-def incarnations(world: World) -> dict[str, int]:
-    return {path: world.process(path)["incarnation"] for path in BYSTANDERS}

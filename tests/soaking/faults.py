@@ -5,21 +5,22 @@ import re
 import signal
 from contextlib import suppress
 
+from harness.checks import NotYet, eventually
 from manual.terminal import Failure
 
-from soaking.cluster import SURVIVOR, Cluster, NotYet, eventually
+from soaking.cluster import SURVIVOR, SoakCluster
 
 # The start of the ELF note that holds the build id.
 BUILD_ID = re.compile(rb"\x04\0\0\0.\0\0\0\x03\0\0\0GNU\0", re.DOTALL)
 
 
-def kill(cluster: Cluster, node: str) -> None:
+def kill(cluster: SoakCluster, node: str) -> None:
     cluster.terminal.run(f"pando dev kill {node}")
     cluster.wait_until_whole(without=node)
     cluster.terminal.run(f"pando dev start {node}")
 
 
-def hang(cluster: Cluster, node: str) -> None:
+def hang(cluster: SoakCluster, node: str) -> None:
     process = os.pidfd_open(cluster.pid(node))
     try:
         signal.pidfd_send_signal(process, signal.SIGSTOP)
@@ -30,49 +31,48 @@ def hang(cluster: Cluster, node: str) -> None:
         os.close(process)
 
 
-def kill_the_leader(cluster: Cluster, node: str) -> None:
+def kill_the_leader(cluster: SoakCluster, node: str) -> None:
     cluster.make_leader(node)
     kill(cluster, node)
 
 
-def hang_the_leader(cluster: Cluster, node: str) -> None:
+def hang_the_leader(cluster: SoakCluster, node: str) -> None:
     cluster.make_leader(node)
     hang(cluster, node)
 
 
-def kill_children_of(cluster: Cluster, node: str) -> None:
+def kill_children_of(cluster: SoakCluster, node: str) -> None:
     """Also kills the first process of the group, wherever it runs."""
-    rows: list[dict[str, str]] = []
-    eventually(lambda: rows.extend(cluster.read("/v1/tree/soak")))
-    local = [row for row in rows if row["kind"] == "process" and row["node"] == node and not row["path"].startswith("/soak/group/")]
+    rows = eventually(lambda: cluster.processes("/soak"))
+    local = [row for row in rows if row["node"] == node and not row["path"].startswith("/soak/group/")]
     victims = local + [row for row in rows if row["path"] == "/soak/group/first"]
     for row in victims:
         cluster.terminal.until(f"pando kill {row['path']}")
 
     def have_ended() -> None:
-        runs = {row["incarnation"] for row in cluster.read("/v1/tree/soak") if row["state"] == "running" and row["kind"] == "process"}
+        runs = {row["incarnation"] for row in cluster.running("/soak")}
         if any(row["incarnation"] in runs for row in victims):
             raise NotYet("a killed child still counts as running")
 
     eventually(have_ended)
 
 
-def drain(cluster: Cluster, node: str) -> None:
+def drain(cluster: SoakCluster, node: str) -> None:
     cluster.terminal.run(f"pando node drain {node}")
     cluster.wait_until_whole(without=node)
     cluster.terminal.run(f"pando node undrain {node}")
 
 
-def upgrade_in_place(cluster: Cluster, node: str) -> None:
+def upgrade_in_place(cluster: SoakCluster, node: str) -> None:
     install_another_build(cluster)
     output = cluster.terminal.run(f"pando node upgrade {node}")
     if not re.search(r"children that kept running: [1-9]", output):
         raise Failure(f"the upgrade of {node} has kept no child running:\n{output}")
 
 
-def install_another_build(cluster: Cluster) -> None:
+def install_another_build(cluster: SoakCluster) -> None:
     """An upgrade skips a node that runs the installed build, so each one needs a new build id."""
-    installed = cluster.programs / "pando-node"
+    installed = cluster.terminal.home / "programs/pando-node"
     program = installed.read_bytes()
     note = BUILD_ID.search(program)
     if not note:

@@ -11,9 +11,11 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+from harness.checks import NotYet
+from harness.cluster import NODES
 from manual.terminal import Failure
 
-from soaking.cluster import NODES, SURVIVOR, Cluster, NotYet
+from soaking.cluster import SURVIVOR, SoakCluster
 
 # The remembered ids, the event log and the kept specs need up to half of this time to reach their bounds.
 LEAST_MINUTES = 60
@@ -36,7 +38,7 @@ class Measure(NamedTuple):
 
 
 class Levels:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SoakCluster) -> None:
         self.cluster = cluster
         self.began = time.monotonic()
         self.guard = guard_of(cluster.pid(SURVIVOR))
@@ -45,7 +47,7 @@ class Levels:
 
     def sample(self) -> None:
         try:
-            children = {node["name"]: node["children"] for node in self.cluster.read("/v1/nodes")}
+            children = {node["name"]: node["children"] for node in self.cluster.nodes()}
         except NotYet:
             return
         self.sample_process(f"guard of {SURVIVOR}", self.guard, children[SURVIVOR], survives=True)

@@ -2,9 +2,10 @@
 
 import json
 
+from harness.checks import NotYet, eventually
 from manual.terminal import Failure
 
-from soaking.cluster import Cluster, NotYet, eventually
+from soaking.cluster import SoakCluster
 
 MAILBOX = "soak/counters"
 KEYS = [f"key-{number}" for number in range(20)]
@@ -16,7 +17,7 @@ POISONS = ("crash", "reject")
 class Mail:
     """One thread may send while another one checks."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SoakCluster) -> None:
         self.cluster = cluster
         # Both count batches. A batch has one message for each key.
         self.acknowledged = 0
@@ -26,7 +27,7 @@ class Mail:
         """Sends the next batch. If that fails, the next call repeats it with the same ids."""
         number = self.acknowledged + 1
         batch = [{"id": f"{key}-{number}", "key": key, "payload": f"{number:<400}"} for key in KEYS]
-        self.cluster.request("POST", f"/v1/batches/{MAILBOX}", node, json.dumps(batch + poison_in(number)))
+        self.cluster.request("POST", f"/v1/batches/{MAILBOX}", node, json.dumps(batch + poison_in(number)).encode())
         self.acknowledged = number
 
     def check(self) -> None:
@@ -40,7 +41,7 @@ class Mail:
         self.checked = acknowledged
 
     def check_dead_letters(self, poison: set[str]) -> None:
-        dead = {letter["id"]: letter["why"] for letter in self.cluster.read(f"/v1/dead-letters/{MAILBOX}")}
+        dead = {letter["id"]: letter["why"] for letter in self.cluster.get(f"/v1/dead-letters/{MAILBOX}")}
         for name, why in dead.items():
             if not name.startswith(POISONS):
                 raise Failure(f"the harmless message {name} is a dead letter: {why}")
@@ -48,7 +49,7 @@ class Mail:
             raise NotYet(f"these acknowledged poison messages are no dead letters: {sorted(missing)}")
 
     def check_states(self, acknowledged: int) -> None:
-        states = {row["key"]: json.loads(row["state"] or "{}") for row in self.cluster.read(f"/v1/states/{MAILBOX}")}
+        states = {row["key"]: json.loads(row["state"] or "{}") for row in self.cluster.get(f"/v1/states/{MAILBOX}")}
         for key in KEYS:
             state = states.get(key, {})
             if "break" in state:

@@ -2,8 +2,8 @@
 
 import time
 
+from harness.checks import NotYet, eventually
 from manual.terminal import Failure
-from soaking.cluster import NotYet, eventually
 
 from unattended.world import World
 
@@ -22,8 +22,7 @@ def wait_for_site(world: World, since: float) -> float:
     """Returns the seconds from that time to the first of the steady answers."""
 
     def is_steady() -> None:
-        for machine in world.machines:
-            machine.check()
+        world.check_no_crash()
         steady_at = max(world.visitor.up_since, since) + STEADY_FOR
         if world.visitor.last_answer < max(steady_at, began):
             raise NotYet(f"the site does not answer: {world.visitor.last_error}")
@@ -74,7 +73,7 @@ def check_whole(world: World, since: float) -> None:
 
 def check_children(world: World) -> None:
     world.check_nodes()
-    running = {row["path"] for row in world.read("tree") if row["state"] == "running"}
+    running = {row["path"] for row in world.running("")}
     if missing := CHILDREN - running:
         raise NotYet(f"these do not run: {sorted(missing)}")
 

@@ -3,10 +3,10 @@
 import time
 from collections.abc import Callable
 
-from soaking.cluster import eventually
+from harness.checks import eventually
+from harness.machines import cut_power
 
 from unattended import checks
-from harness.machines import cut_power
 from unattended.outside import Dependency
 from unattended.world import World
 

@@ -1,8 +1,6 @@
-"""What the cluster needs from others: a dependency of the site, a name server and a webhook."""
+"""What the cluster needs from others: a dependency of the site and a webhook."""
 
 import json
-import socket
-import struct
 import threading
 import time
 from dataclasses import dataclass
@@ -10,7 +8,7 @@ from http.server import BaseHTTPRequestHandler
 from socketserver import BaseRequestHandler, BaseServer, TCPServer, ThreadingTCPServer
 from typing import Any
 
-ADDRESS = "10.0.0.254"
+from harness.network import ADDRESS
 
 
 def serve(server: BaseServer) -> None:
@@ -30,32 +28,6 @@ class Dependency(TCPServer):
     def close(self) -> None:
         self.shutdown()
         self.server_close()
-
-
-class NameServer:
-    """Knows the IPv4 address of each machine by the first label of its name."""
-
-    def __init__(self, addresses: dict[str, str]) -> None:
-        self.addresses = addresses
-        self.is_silent = False
-        self.socket = socket.socket(type=socket.SOCK_DGRAM)
-        self.socket.bind((ADDRESS, 53))
-        threading.Thread(target=self.run, daemon=True).start()
-
-    def run(self) -> None:
-        while True:
-            request, client = self.socket.recvfrom(512)
-            if not self.is_silent:
-                self.socket.sendto(self.answer(request), client)
-
-    def answer(self, request: bytes) -> bytes:
-        # The header has 12 bytes. The question is a name that ends with a zero, then a type and a class.
-        question = request[12 : request.index(0, 12) + 5]
-        address = self.addresses.get(question[1 : 1 + question[0]].decode())
-        records = []
-        if address and question.endswith(struct.pack("!HH", 1, 1)):
-            records.append(struct.pack("!HHHIH", 0xC00C, 1, 1, 0, 4) + socket.inet_aton(address))
-        return request[:2] + struct.pack("!5H", 0x8180, 1, len(records), 0, 0) + question + b"".join(records)
 
 
 @dataclass

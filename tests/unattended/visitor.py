@@ -1,10 +1,12 @@
 """Visits the site through each node, and records its outages."""
 
-import http.client
 import json
 import threading
 import time
-from contextlib import closing
+
+from harness.client import fetch
+from harness.repeater import Repeater
+from manual.terminal import Failure
 
 
 class Visitor:
@@ -14,6 +16,7 @@ class Visitor:
         self.addresses = addresses
         # The beginning and the end of each outage that is over.
         self.outages: list[tuple[float, float]] = []
+        self.is_up = False
         self.up_since = 0.0
         self.last_answer = 0.0
         self.last_error = "no visit has ended"
@@ -24,22 +27,19 @@ class Visitor:
         self.has_lost_rows = False
         # No visit happens while another thread holds this.
         self.pause = threading.Lock()
-        threading.Thread(target=self.run, daemon=True).start()
+        Repeater(1, self.visit_all).start()
 
-    def run(self) -> None:
-        was_up = False
-        while True:
-            with self.pause:
-                is_up = all(self.visit(address) for address in self.addresses)
-            now = time.monotonic()
-            if is_up and not was_up:
-                self.up_since = now
-                if self.last_answer:
-                    self.outages.append((self.last_answer, now))
-            if is_up:
-                self.last_answer = now
-            was_up = is_up
-            time.sleep(1)
+    def visit_all(self) -> None:
+        was_up = self.is_up
+        with self.pause:
+            self.is_up = all(self.visit(address) for address in self.addresses)
+        now = time.monotonic()
+        if self.is_up and not was_up:
+            self.up_since = now
+            if self.last_answer:
+                self.outages.append((self.last_answer, now))
+        if self.is_up:
+            self.last_answer = now
 
     def seconds_down(self, began: float, ended: float) -> float:
         """Counts from the last answer before each outage to the first one after it. Only outages that are over count."""
@@ -47,10 +47,8 @@ class Visitor:
 
     def visit(self, address: str) -> bool:
         try:
-            with closing(http.client.HTTPConnection(address, 8080, timeout=5)) as connection:
-                connection.request("GET", "/")
-                page = json.loads(connection.getresponse().read())
-        except (OSError, ValueError, http.client.HTTPException) as error:
+            page = json.loads(fetch("GET", f"http://{address}:8080/"))
+        except (Failure, ValueError) as error:
             self.last_error = f"{address} gave {error!r}"
             return False
         if page["visits"] <= self.visits:
