@@ -5,8 +5,12 @@ mod archive;
 mod dev_cluster;
 mod fifth;
 mod fourth;
+mod hashes;
+mod missing_voter;
+mod old_branch;
 mod rows;
 mod second;
+mod sixth;
 mod stored;
 mod third;
 

@@ -5,6 +5,7 @@ use pando_protocol::client::Client;
 use pando_protocol::json::{DeadLetterJson, MessageJson};
 use pando_protocol::mail::StatusReport;
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
+use pando_protocol::spec::TreeSpec;
 use pando_protocol::spec_file::to_toml;
 use pando_supervision::Cluster;
 use pando_tests::cluster::{SOON, path};
@@ -13,17 +14,21 @@ use serde_json::{Value, json};
 
 /// Something that answers queries.
 pub trait Answers {
-    async fn ask(&self, query: Query) -> Value;
+    async fn find(&self, query: Query) -> Found;
+
+    async fn ask(&self, query: Query) -> Value {
+        plain(self.find(query).await)
+    }
 }
 
 impl Answers for Cluster {
-    async fn ask(&self, query: Query) -> Value {
-        plain(reports::find(self, query).unwrap())
+    async fn find(&self, query: Query) -> Found {
+        reports::find(self, query).unwrap()
     }
 }
 
 impl Answers for Client {
-    async fn ask(&self, query: Query) -> Value {
+    async fn find(&self, query: Query) -> Found {
         let call = Call::Read {
             query,
             freshness: Freshness::Linearizable,
@@ -33,13 +38,26 @@ impl Answers for Client {
         let Ok(Reply::Found { found, .. }) = wait_until("a confirmed answer", SOON, read, is_confirmed).await else {
             unreachable!()
         };
-        plain(found)
+        found
     }
 }
 
 /// The row of one mailbox.
 pub async fn mailbox(cluster: &impl Answers, name: &str) -> Value {
     cluster.ask(Query::Mailboxes(Some(path(name)))).await[0].clone()
+}
+
+/// The current spec of a tree.
+pub async fn spec(cluster: &impl Answers, tree: &str) -> TreeSpec {
+    let query = Query::Spec {
+        tree: path(tree).tree(),
+        number: None,
+        with_secrets: true,
+    };
+    match cluster.find(query).await {
+        Found::Spec(spec) => *spec,
+        other => panic!("{other:?}"),
+    }
 }
 
 /// The content of an answer, as the command line shows it.

@@ -8,6 +8,7 @@ use pando_node_consensus::raft::types::Types;
 use pando_node_consensus::storage::log::{LogOptions, LogStore};
 use pando_node_consensus::storage::snapshot::SnapshotStore;
 use pando_protocol::human::parse_duration;
+use pando_supervision::command::Batch;
 use pando_supervision::report::time_span;
 use pando_supervision::{Cluster, apply};
 use serde_json::Value;
@@ -85,24 +86,63 @@ pub fn has_lost_its_runs(row: &Value) -> bool {
     text_of(row, "path").contains("/sweep/")
 }
 
+/// Whether a shown row is that of a cron job that makes up for a missed time. It runs at each start after February 2028.
+pub fn may_catch_up(row: &Value) -> bool {
+    text_of(row, "path").ends_with("/retried")
+}
+
 /// Loads the snapshot of a voter, and applies its log. Returns each state from this event on.
 pub async fn states_from(folder: &TempDir, node: &str, event: u64) -> Vec<Cluster> {
     let mut states = Vec::new();
-    let data = folder.path().join("data").join(node).join("data");
-    let (header, mut state) = SnapshotStore::open(&data).unwrap().current().unwrap().read().unwrap();
-    let mut log = LogStore::open(&data.join("log"), &LogOptions::default()).unwrap();
-    let entries = RaftLogReader::<Types>::try_get_log_entries(&mut log, header.applied.unwrap().index + 1..);
-    for entry in entries.await.unwrap() {
-        let EntryPayload::Normal(sealed) = entry.payload else {
-            continue;
-        };
-        let batch = sealed.open().unwrap();
-        for command in batch.commands {
-            apply(&mut state, batch.stamp, command);
-        }
+    StoredVoter::read(folder, node).await.replay(u64::MAX, |state| {
         if state.last_event() >= event {
             states.push(state.clone());
         }
-    }
+    });
     states
+}
+
+/// What a stopped voter has on its disk.
+pub struct StoredVoter {
+    snapshot: Cluster,
+    /// The entries of the log behind the snapshot, with their indexes.
+    log: Vec<(u64, Batch)>,
+}
+
+impl StoredVoter {
+    pub async fn read(folder: &TempDir, node: &str) -> Self {
+        let data = folder.path().join("data").join(node).join("data");
+        let (header, snapshot) = SnapshotStore::open(&data).unwrap().current().unwrap().read().unwrap();
+        let mut store = LogStore::open(&data.join("log"), &LogOptions::default()).unwrap();
+        let entries = RaftLogReader::<Types>::try_get_log_entries(&mut store, header.applied.unwrap().index + 1..);
+        let mut log = Vec::new();
+        for entry in entries.await.unwrap() {
+            if let EntryPayload::Normal(sealed) = entry.payload {
+                log.push((entry.log_id.index, sealed.open().unwrap()));
+            }
+        }
+        Self { snapshot, log }
+    }
+
+    /// The state after the whole log.
+    pub fn final_state(&self) -> Cluster {
+        self.state_at(u64::MAX)
+    }
+
+    /// The state after the entry with this index.
+    pub fn state_at(&self, index: u64) -> Cluster {
+        self.replay(index, |_| ())
+    }
+
+    /// Applies the log up to the index `last` to the snapshot, and shows `watch` the state after each entry.
+    fn replay(&self, last: u64, mut watch: impl FnMut(&Cluster)) -> Cluster {
+        let mut state = self.snapshot.clone();
+        for (_, batch) in self.log.iter().take_while(|(index, _)| *index <= last) {
+            for command in &batch.commands {
+                apply(&mut state, batch.stamp, command.clone());
+            }
+            watch(&state);
+        }
+        state
+    }
 }

@@ -20,8 +20,9 @@ use tempfile::TempDir;
 use super::super::Ran;
 use super::super::dev::{Dev, run};
 use super::answers::Answers;
-use super::archive::{has_lost_its_runs, shown, shown_rows};
+use super::archive::{has_lost_its_runs, may_catch_up, shown, shown_rows};
 use super::rows::{assert_holds, path_of, text_of, without};
+use super::stored;
 
 /// Whether the calling test has its own network. If not, this has run it again in one, and the caller must return.
 pub fn has_own_network() -> bool {
@@ -54,16 +55,13 @@ pub struct DevCluster<'f> {
 impl<'f> DevCluster<'f> {
     /// Starts the cluster of the data folder, and checks its voters and events.
     pub fn open(folder: &'f TempDir) -> Self {
-        let identities = "data/identities/n1 data/identities/n2 data/identities/n3 data/identities/admin";
-        run(folder.path(), &format!("certs renew --ca data/ca {identities}")).with_code(0);
+        renew_certificates(folder);
         let cluster = Self::start(folder, "data");
         let status = cluster.pando("cluster status --output json").json();
         let then = shown(folder, "cluster.json").remove(0);
         assert_eq!(status["cluster"], then["cluster"]);
         assert_holds("voters", &status["voters"], &without(&then["voters"], &["lag"]));
-        let events = shown(folder, "events.json");
-        let now = cluster.pando("events --after 0 --output json").json_lines();
-        assert_holds("events", &json!(now[..events.len()]), &json!(events));
+        stored::assert_events(folder, &cluster.pando("events --after 0 --output json").json_lines());
         cluster
     }
 
@@ -86,12 +84,12 @@ impl<'f> DevCluster<'f> {
 
     fn start(folder: &'f TempDir, data: &str) -> Self {
         // On a busy machine, a short lease can end, and that would change the stored counters.
-        let dev = Dev::with_timers(folder.path(), &format!("dev --data {data}"), Timers::PATIENT);
+        let dev = Dev::with_timers(folder.path(), &format!("dev --confine --data {data}"), Timers::PATIENT);
         let status = || run(folder.path(), "cluster status --output json").with_code(0).json();
         wait_until_blocking("the current rules", SOON, status, |status| status["rules"] == RULES);
         let data = folder.path().join(data);
         let nodes = nodes_of(&data);
-        let endpoints = nodes.iter().map(|node| format!("127.0.0.1:{}", node["port"])).collect();
+        let endpoints = nodes.iter().map(address_of).collect();
         let client = Client::new(Identity::load(&data.join("identities/admin")).unwrap(), endpoints).unwrap();
         Self {
             folder,
@@ -119,6 +117,10 @@ impl<'f> DevCluster<'f> {
     pub fn expected_tree(&self) -> Vec<Value> {
         let mut rows = shown_rows(self.folder, "tree.json");
         for row in &mut rows {
+            // The end of all runs has completed each restart that had begun.
+            if row["state"] == "stopping" {
+                row["state"] = json!("running");
+            }
             if self.is_restored && row["state"] == "unreachable" {
                 row["waiting"] = json!(format!(
                     "it runs only on {}, which is not a node of this cluster",
@@ -168,14 +170,19 @@ impl<'f> DevCluster<'f> {
 
     /// The value of `--voters` for a further node.
     pub fn voters(&self) -> String {
-        let voter = |node: &Value| format!("{}=127.0.0.1:{}", text_of(node, "name"), node["port"]);
-        nodes_of(&self.data).iter().map(voter).collect::<Vec<_>>().join(",")
+        voters_of(&self.data)
     }
 
     /// Stops the cluster in order.
     pub fn stop(mut self) {
         self.dev.interrupt(self.folder.path());
     }
+}
+
+/// Renews the certificates of the voters and the admin, because those of some archives end in December 2027.
+pub fn renew_certificates(folder: &TempDir) {
+    let identities = "data/identities/n1 data/identities/n2 data/identities/n3 data/identities/admin";
+    run(folder.path(), &format!("certs renew --ca data/ca {identities}")).with_code(0);
 }
 
 /// Sends an HTTP request with these further header lines, and returns the whole answer.
@@ -191,9 +198,9 @@ pub fn get(mut stream: TcpStream, target: &str, headers: &str) -> io::Result<Str
     Ok(answer)
 }
 
-/// The path, the state and the restarts of each row of a tree.
+/// The path, the state and the restarts of each row of a tree. It leaves out the jobs that may run at any moment.
 fn states(tree: &Value) -> Vec<String> {
-    let rows = tree.as_array().unwrap().iter();
+    let rows = tree.as_array().unwrap().iter().filter(|row| !may_catch_up(row));
     rows.map(|row| format!("{} {} {}", text_of(row, "path"), text_of(row, "state"), row["restarts"]))
         .collect()
 }
@@ -207,7 +214,18 @@ fn with_fixed_order(states: &[String]) -> impl Iterator<Item = &String> {
     })
 }
 
-fn nodes_of(data: &Path) -> Vec<Value> {
+/// The value of `--voters` for the nodes in this folder of `pando dev`.
+pub fn voters_of(data: &Path) -> String {
+    let voter = |node: &Value| format!("{}={}", text_of(node, "name"), address_of(node));
+    nodes_of(data).iter().map(voter).collect::<Vec<_>>().join(",")
+}
+
+pub fn address_of(node: &Value) -> String {
+    format!("127.0.0.1:{}", node["port"])
+}
+
+/// The names and ports of the nodes in this folder of `pando dev`.
+pub fn nodes_of(data: &Path) -> Vec<Value> {
     let layout: Value = serde_json::from_slice(&fs::read(data.join("dev.json")).unwrap()).unwrap();
     layout["nodes"].as_array().unwrap().clone()
 }

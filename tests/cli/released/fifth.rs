@@ -2,32 +2,30 @@
 //!
 //! The data has the trees of release 0.8, and eight new ones in each set.
 
-mod folders;
-mod recovery;
-mod results;
+pub mod folders;
+pub mod recovery;
+pub mod results;
 mod specs;
 
 use pando_protocol::message::Query;
+use pando_supervision::Cluster;
 use pando_tests::cluster::SOON;
 use pando_tests::wait::wait_until_blocking;
 use serde_json::Value;
+use tempfile::TempDir;
 
 use super::answers::Answers;
 use super::archive::unpacked;
 use super::dev_cluster::{DevCluster, has_own_network};
 use super::fourth::{self, agents, homes, watch};
 use super::rows::text_of;
-use super::third::{SETS, VOTERS, shown_id};
+use super::third::{SETS, VOTERS, shown_id, spec_texts};
 
 #[tokio::test]
 async fn the_log_and_snapshot_of_each_voter_of_release_0_9_give_the_recorded_state() {
     let folder = unpacked("0bbb8a21");
-    for node in VOTERS {
-        let state = fourth::checked_voter(&folder, node).await;
-        results::assert_kept(&folder, &state).await;
-        recovery::assert_kept_by_voter(&folder, &state).await;
-        folders::assert_records(&state);
-    }
+    let state = checked_state(&folder).await;
+    spec_texts::assert_kept(&folder, &state).await;
 }
 
 #[tokio::test]
@@ -61,12 +59,21 @@ async fn the_backup_of_release_0_9_gives_a_working_cluster() {
     cluster.stop();
 }
 
+/// Checks the stopped voters of this release or a later one. Returns their state at the time of `said/`.
+pub async fn checked_state(folder: &TempDir) -> Cluster {
+    let state = fourth::checked_state(folder).await;
+    results::assert_kept(folder, &state).await;
+    recovery::assert_kept_by_voter(folder, &state).await;
+    folders::assert_records(&state);
+    state
+}
+
 /// Compares the cluster with `said/`, and then lets each kind of stored work go on.
 async fn assert_works(cluster: &DevCluster<'_>) {
     // This comes first, because the cluster forgets a done id after some minutes.
     results::assert_kept(cluster.folder, &cluster.client).await;
     results::assert_only_the_sender_sees_them(cluster);
-    assert_old_health(cluster);
+    assert_health(cluster, &cluster.expected_tree());
     watch::assert_old_problems(cluster, &["mailbox_full", "messages_failing", "file_conflict"]).await;
     recovery::assert_kept(cluster).await;
     folders::assert_left_ones_are_listed(cluster).await;
@@ -79,9 +86,14 @@ async fn assert_works(cluster: &DevCluster<'_>) {
     }
 }
 
-fn assert_old_health(cluster: &DevCluster<'_>) {
-    let health = |row: &Value| format!("{} {}", text_of(row, "path"), text_of(row, "health"));
-    let expected: Vec<_> = cluster.expected_tree().iter().map(health).collect();
+/// Waits until the members have the health of these rows.
+pub fn assert_health(cluster: &DevCluster<'_>, rows: &[Value]) {
+    let health = |row: &Value| {
+        // After February 2028, some cron jobs have missed a time while the cluster was down.
+        let health = text_of(row, "health").replace("job_missed", "healthy");
+        format!("{} {health}", text_of(row, "path"))
+    };
+    let expected: Vec<_> = rows.iter().map(health).collect();
     let missing = || {
         let tree = cluster.pando("tree --output json").json();
         let now: Vec<_> = tree.as_array().unwrap().iter().map(health).collect();

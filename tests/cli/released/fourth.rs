@@ -5,7 +5,7 @@
 pub mod agents;
 mod cron;
 pub mod homes;
-mod retries;
+pub mod retries;
 pub mod watch;
 
 use pando_protocol::message::Query;
@@ -23,9 +23,8 @@ use super::third::{self, SETS, VOTERS, shown_id};
 #[tokio::test]
 async fn the_log_and_snapshot_of_each_voter_of_release_0_8_give_the_recorded_state() {
     let folder = unpacked("33ffd81e");
-    for node in VOTERS {
-        checked_voter(&folder, node).await;
-    }
+    let state = checked_state(&folder).await;
+    third::spec_texts::assert_kept(&folder, &state).await;
 }
 
 #[tokio::test]
@@ -65,9 +64,9 @@ async fn the_backup_of_release_0_8_gives_a_working_cluster() {
     cluster.stop();
 }
 
-/// Checks a stopped voter of this release or a later one. Returns its state after the last shown event.
-pub async fn checked_voter(folder: &TempDir, node: &str) -> Cluster {
-    let state = third::checked_voter(folder, node).await;
+/// Checks the stopped voters of this release or a later one. Returns their state at the time of `said/`.
+pub async fn checked_state(folder: &TempDir) -> Cluster {
+    let state = third::checked_state(folder).await;
     retries::assert_kept(folder, &state).await;
     // A stopped voter has forgotten no reply, so the bytes of its mailboxes are the same too.
     stored::assert_mailboxes(folder, &state, |_, _| Vec::new()).await;

@@ -14,10 +14,8 @@ use super::stored;
 #[tokio::test]
 async fn the_log_and_snapshot_of_each_voter_of_release_0_6_give_the_recorded_state() {
     let folder = unpacked("32b8368");
-    for node in ["n1", "n2", "n3"] {
-        let state = stored::checked_voter(&folder, node).await;
-        assert_content(&folder, &state).await;
-    }
+    let state = stored::checked_state(&folder).await;
+    assert_content(&folder, &state).await;
 }
 
 #[tokio::test]

@@ -2,18 +2,33 @@
 
 use pando_protocol::message::Query;
 use pando_protocol::token::TokenHash;
+use pando_supervision::state::events::EVENTS_KEPT;
 use pando_supervision::{Cluster, report};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::answers::Answers;
-use super::archive::{shown, shown_rows, states_from};
+use super::archive::{StoredVoter, shown, shown_rows, states_from};
 use super::rows::{assert_holds, path_of, text_of, without};
 
-/// Checks the events, trees, histories and services of a stopped voter. Returns its state after the last shown event.
-pub async fn checked_voter(folder: &TempDir, node: &str) -> Cluster {
+/// Checks the events, trees, histories and services of the stopped voters. Returns their state at the time of `said/`.
+pub async fn checked_state(folder: &TempDir) -> Cluster {
     let events = shown(folder, "events.json");
-    let state = states_from(folder, node, events.len() as u64).await.remove(0);
+    let status = shown(folder, "cluster.json").remove(0);
+    let state_of = async |node| {
+        // Since version 10, a worker wakes and falls asleep without an event.
+        if status["rules"].as_u64().unwrap() >= 10 {
+            let voter = StoredVoter::read(folder, node).await;
+            voter.state_at(status["applied"].as_u64().unwrap())
+        } else {
+            states_from(folder, node, events.len() as u64).await.remove(0)
+        }
+    };
+    let state = state_of("n1").await;
+    for node in ["n2", "n3"] {
+        // A whole state is too long to print.
+        assert!(state_of(node).await == state, "{node} has another state than n1");
+    }
     let rows: Vec<_> = state.events.values().map(|event| report::event_row(event)).collect();
     assert_holds("events", &json!(rows), &json!(events));
     // Only a running node knows the health of a member.
@@ -32,15 +47,24 @@ pub async fn checked_voter(folder: &TempDir, node: &str) -> Cluster {
     state
 }
 
+/// Checks the events that a running cluster has printed. Its new events may have pushed out the oldest, but no request.
+pub fn assert_events(folder: &TempDir, printed: &[Value]) {
+    let number = |event: &Value| event["number"].as_u64().unwrap();
+    let newest = number(printed.last().unwrap());
+    for then in shown(folder, "events.json") {
+        match printed.binary_search_by_key(&number(&then), number) {
+            Ok(at) => assert_holds("event", &printed[at], &then),
+            Err(_) => {
+                let is_pushed_out = number(&then) + EVENTS_KEPT as u64 <= newest && then["by"].is_null();
+                assert!(is_pushed_out, "{then} is lost");
+            }
+        }
+    }
+}
+
 /// Checks everything that does not change by itself: messages, dead letters, schedules, tokens and kept specs.
 pub async fn assert_content(folder: &TempDir, cluster: &impl Answers) {
-    for letter in shown_rows(folder, "dead-letters.json") {
-        let query = Query::DeadLetter {
-            of: path_of(&letter, "mailbox"),
-            id: text_of(&letter, "id").into(),
-        };
-        assert_holds("letter", &cluster.ask(query).await[0], &letter);
-    }
+    assert_dead_letters(folder, cluster).await;
     assert_messages(folder, cluster, "messages.json").await;
     assert_timetable(folder, cluster).await;
     assert_tokens(folder, cluster).await;
@@ -50,6 +74,16 @@ pub async fn assert_content(folder: &TempDir, cluster: &impl Answers) {
             &cluster.ask(Query::Specs(path_of(&tree, "path").tree())).await,
             &tree["specs"],
         );
+    }
+}
+
+pub async fn assert_dead_letters(folder: &TempDir, cluster: &impl Answers) {
+    for letter in shown_rows(folder, "dead-letters.json") {
+        let query = Query::DeadLetter {
+            of: path_of(&letter, "mailbox"),
+            id: text_of(&letter, "id").into(),
+        };
+        assert_holds("letter", &cluster.ask(query).await[0], &letter);
     }
 }
 

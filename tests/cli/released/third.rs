@@ -1,6 +1,7 @@
 //! This build opens the data folder of release 0.7 (941eb369), and restores its backup.
 
-mod content;
+pub mod content;
+pub mod spec_texts;
 pub mod working;
 
 use std::fs;
@@ -23,9 +24,8 @@ pub const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 #[tokio::test]
 async fn the_log_and_snapshot_of_each_voter_of_release_0_7_give_the_recorded_state() {
     let folder = unpacked("941eb369");
-    for node in VOTERS {
-        checked_voter(&folder, node).await;
-    }
+    let state = checked_state(&folder).await;
+    spec_texts::assert_kept(&folder, &state).await;
 }
 
 #[tokio::test]
@@ -69,9 +69,9 @@ async fn the_backup_of_release_0_7_gives_a_working_cluster() {
     cluster.stop();
 }
 
-/// Checks a stopped voter of this release or a later one. Returns its state after the last shown event.
-pub async fn checked_voter(folder: &TempDir, node: &str) -> Cluster {
-    let state = stored::checked_voter(folder, node).await;
+/// Checks the stopped voters of this release or a later one. Returns their state at the time of `said/`.
+pub async fn checked_state(folder: &TempDir) -> Cluster {
+    let state = stored::checked_state(folder).await;
     content::assert_kept(folder, &state).await;
     assert_eq!(state.ask(Query::ClusterId).await, shown_id(folder));
     let tree = state.ask(Query::Tree(None)).await;

@@ -16,6 +16,7 @@ use super::super::archive::shown;
 use super::super::dev_cluster::DevCluster;
 use super::super::rows::{assert_holds, text_of, without};
 
+const TREES: [&str; 3] = ["/recover-", "/fallen-", "/unproven-"];
 /// No test runs this long. So a pause that has changed by more was not read correctly.
 const LONGEST_TEST: Duration = Duration::from_secs(1_800);
 
@@ -30,6 +31,9 @@ pub async fn assert_kept_by_voter(folder: &TempDir, state: &Cluster) {
 pub async fn assert_kept(cluster: &DevCluster<'_>) {
     for member in shown(cluster.folder, "explain.jsonl") {
         let name = text_of(&member, "path");
+        if !TREES.iter().any(|tree| name.starts_with(tree)) {
+            continue;
+        }
         let (now, then) = (explain(&cluster.client, name).await, &member["explain"]);
         if name.ends_with("/trying") {
             // The stop has ended the run that the release showed, so only the try and its cause are the same.
@@ -55,11 +59,11 @@ pub async fn assert_goes_on(cluster: &DevCluster<'_>, set: &str) {
     .await;
 }
 
-async fn explain(cluster: &impl Answers, member: &str) -> Value {
+pub async fn explain(cluster: &impl Answers, member: &str) -> Value {
     cluster.ask(Query::Explain(path(member))).await
 }
 
-fn assert_explains(name: &str, now: &Value, then: &Value) {
+pub fn assert_explains(name: &str, now: &Value, then: &Value) {
     // The comparison of the trees covers the row.
     assert_holds(name, now, &without(then, &["row", "now", "next"]));
     for key in ["now", "next"] {

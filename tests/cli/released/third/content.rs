@@ -1,18 +1,15 @@
-//! Compares stored keys, specs, jobs and revocations with the output that release 0.7 recorded.
+//! Compares stored keys, jobs and revocations with the output that release 0.7 recorded.
 //!
 //! Nothing here changes the cluster.
 
-use std::path::Path;
-
 use pando_protocol::mail::Payload;
 use pando_protocol::message::Query;
-use pando_protocol::spec_file::{ReadOptions, read_sources_from};
 use pando_tests::cluster::path;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::super::answers::Answers;
-use super::super::archive::{has_lost_its_runs, shown, shown_rows};
+use super::super::archive::{has_lost_its_runs, may_catch_up, shown, shown_rows};
 use super::super::rows::{assert_holds, path_of, text_of, without};
 use super::super::stored;
 use super::SETS;
@@ -25,7 +22,6 @@ pub async fn assert_kept(folder: &TempDir, cluster: &impl Answers) {
     stored::assert_content(folder, cluster).await;
     stored::assert_mailboxes(folder, cluster, changing_counters).await;
     assert_keys(folder, cluster).await;
-    assert_specs(folder, cluster).await;
     assert_holds("jobs", &cluster.ask(Query::Jobs(None)).await, &shown_jobs(folder));
     assert_holds(
         "revocations",
@@ -39,6 +35,9 @@ pub fn shown_jobs(folder: &TempDir) -> Value {
     let mut jobs = shown_rows(folder, "jobs.json");
     for job in jobs.iter_mut().filter(|job| has_lost_its_runs(job)) {
         *job = without(job, &["succeeded", "last_success", "last_duration_ms"]);
+    }
+    for job in jobs.iter_mut().filter(|job| may_catch_up(job)) {
+        *job = without(job, &["active", "failed", "problem", "last_duration_ms"]);
     }
     without(&json!(jobs), &TIMES_OF_JOBS)
 }
@@ -58,6 +57,8 @@ fn outlook(row: &Value) -> String {
     // The reason of a cron job ends with its next time, after a comma.
     let reason = if reason.starts_with("its next time,") {
         "its next time"
+    } else if reason.starts_with("its delay ends in ") {
+        "its delay"
     } else {
         // The pause of a failed member runs down.
         reason
@@ -70,15 +71,26 @@ fn outlook(row: &Value) -> String {
 fn changing_counters(now: &Value, then: &Value) -> Vec<&'static str> {
     // These mailboxes may hold replies, and the cluster forgets those after a minute.
     let mailbox = text_of(then, "path");
-    let was_asked = ["/accounts", "/mail-early/", "/retries-"]
-        .iter()
-        .any(|part| mailbox.contains(part));
+    let was_asked = [
+        "/accounts",
+        "/mail-early/",
+        "/retries-",
+        "/alerts-",
+        "/sleep-",
+        "/unique-",
+    ]
+    .iter()
+    .any(|part| mailbox.contains(part));
     if was_asked && now["bytes"].as_u64() < then["bytes"].as_u64() {
         return vec!["bytes"];
     }
     // The end of its worker has released the cancelled message that this mailbox held.
     if mailbox == "/results-late/deaf" && now["purged"] == 1 && now["in_flight"] == 0 {
         return vec!["purged", "in_flight", "bytes"];
+    }
+    // The end of its worker has interrupted the message of this mailbox, so it runs again.
+    if mailbox.starts_with("/finish-") {
+        return vec!["waiting", "in_flight", "redelivered", "bytes"];
     }
     Vec::new()
 }
@@ -113,23 +125,5 @@ async fn assert_keys(folder: &TempDir, cluster: &impl Answers) {
             key: "deleted".into(),
         };
         assert_eq!(cluster.ask(deleted).await, json!([]));
-    }
-}
-
-async fn assert_specs(folder: &TempDir, cluster: &impl Answers) {
-    for tree in shown(folder, "spec-texts.jsonl") {
-        let query = Query::Spec {
-            tree: path_of(&tree, "path").tree(),
-            number: None,
-            with_secrets: true,
-        };
-        assert_eq!(cluster.ask(query).await, tree["toml"]);
-        // A user may have saved the text, so it must still mean the same.
-        let text = text_of(&tree, "toml").as_bytes();
-        let sources = read_sources_from("-", text, Path::new("."), &ReadOptions::default()).unwrap();
-        for difference in cluster.ask(Query::Diff(sources.bundle.spec)).await.as_array().unwrap() {
-            // An apply starts a halted update again, even if the spec is the same.
-            assert_eq!(difference["what"], "started", "{difference}");
-        }
     }
 }

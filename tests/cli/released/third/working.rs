@@ -18,7 +18,7 @@ use super::super::answers::Answers;
 use super::super::archive::shown;
 use super::super::dev_cluster::{DevCluster, get};
 use super::super::rows::{assert_holds, text_of, without};
-use super::{SETS, VOTERS, content};
+use super::{SETS, VOTERS, content, spec_texts};
 
 /// A client address outside the `allow` list of the services. It exists only in the network of the test.
 const STRANGER: &str = "192.0.2.1";
@@ -26,15 +26,9 @@ const STRANGER: &str = "192.0.2.1";
 /// Compares the cluster with `said/`, and then lets each kind of stored work go on.
 pub async fn assert_works(cluster: &DevCluster<'_>) {
     cluster.assert_runs_as_before().await;
-    let expected = cluster.expected_tree();
-    let changed = async || {
-        let mut changed = content::changed_verdicts(&expected, &cluster.client.ask(Query::Tree(None)).await);
-        // The verdicts of `/retries-*` fade with time, and the reason of `unmarked` names the data folder.
-        changed.retain(|verdict| !verdict.starts_with("/retries-") && !verdict.contains("/unmarked "));
-        changed
-    };
-    wait_until("these verdicts", SOON, changed, Vec::is_empty).await;
+    assert_verdicts(cluster, &cluster.expected_tree()).await;
     content::assert_kept(cluster.folder, &cluster.client).await;
+    spec_texts::assert_kept(cluster.folder, &cluster.client).await;
     assert_lists_of_the_command_line(cluster);
     assert_tokens_have_their_rights(cluster);
     assert_only_allowed_clients_are_served(cluster).await;
@@ -45,6 +39,17 @@ pub async fn assert_works(cluster: &DevCluster<'_>) {
         assert_jobs_go_on(cluster, set).await;
     }
     assert_earlier_specs_come_back(cluster).await;
+}
+
+/// Waits until the members have the verdicts of these rows, and their reasons to wait.
+pub async fn assert_verdicts(cluster: &DevCluster<'_>, rows: &[Value]) {
+    let changed = async || {
+        let mut changed = content::changed_verdicts(rows, &cluster.client.ask(Query::Tree(None)).await);
+        // The verdicts of `/retries-*` fade with time, and the reason of `unmarked` names the data folder.
+        changed.retain(|verdict| !verdict.starts_with("/retries-") && !verdict.contains("/unmarked "));
+        changed
+    };
+    wait_until("these verdicts", SOON, changed, Vec::is_empty).await;
 }
 
 fn assert_lists_of_the_command_line(cluster: &DevCluster<'_>) {
