@@ -1,5 +1,7 @@
 //! Tests rolling upgrades and downgrades between real builds of earlier releases and this build.
 
+mod killed_voters;
+
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -55,6 +57,12 @@ async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
 async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_9() {
     upgrade_under_old_and_new_leaders(programs::of_release("0.9")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_10() {
+    upgrade_under_old_and_new_leaders(programs::of_release("0.10")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -133,6 +141,12 @@ async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_8() {
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
 async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_9() {
     go_back_to(programs::of_release("0.9"), 9).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_10() {
+    go_back_to(programs::of_release("0.10"), 10).await;
 }
 
 /// Upgrades a cluster that holds the rules of this release, uses it, and starts the release again.
