@@ -69,11 +69,12 @@ pub async fn assert_content(folder: &TempDir, cluster: &impl Answers) {
     assert_timetable(folder, cluster).await;
     assert_tokens(folder, cluster).await;
     for tree in shown(folder, "specs.jsonl") {
-        assert_holds(
-            "specs",
-            &cluster.ask(Query::Specs(path_of(&tree, "path").tree())).await,
-            &tree["specs"],
-        );
+        let name = text_of(&tree, "path");
+        let now = cluster.ask(Query::Specs(path_of(&tree, "path").tree())).await;
+        // The specs of these trees have lost their marks as good ones, and get them back after a minute without a crash.
+        let is_recovering = ["/hangs-late", "/tries-early", "/tries-late"].contains(&name);
+        let changing: &[&str] = if is_recovering { &["complete"] } else { &[] };
+        assert_holds(name, &now, &without(&tree["specs"], changing));
     }
 }
 
