@@ -1,8 +1,7 @@
 //! This build decodes the state that a released node saves for an upgrade in place: `tests/fixtures/handover`.
 //!
-//! Each sample has the bytes that a release has written, and their meaning as JSON. No two fields of a struct have the
-//! same values in all samples, so swapped fields change the meaning. The meaning leaves out specs and routes, because the
-//! golden files cover them.
+//! Each sample has the bytes that a release has written, and their meaning as JSON. The README beside the samples says
+//! what they cover.
 
 use std::path::Path;
 
@@ -24,11 +23,17 @@ struct Sample {
 fn the_handover_record_of_releases_0_8_and_0_9_keeps_its_bytes_and_its_meaning() {
     assert_eq!(
         HANDOVER_VERSION, 1,
-        "with another version, an upgrade from 0.8 or 0.9 restarts all children"
+        "with another version, an upgrade from 0.8, 0.9 or 0.10 restarts all children"
     );
     // Release 0.9 writes the same bytes as 0.8, so it has no samples of its own.
     compare_file::<Envelope>("0.8/envelope.jsonl");
     compare_file::<HandoverRecord>("0.8/record.jsonl");
+}
+
+#[test]
+fn the_handover_record_of_release_0_10_keeps_its_bytes_and_its_meaning() {
+    // The envelope has not changed since release 0.8.
+    compare_file::<HandoverRecord>("0.10/record.jsonl");
 }
 
 #[test]
