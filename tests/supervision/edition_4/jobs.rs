@@ -2,6 +2,8 @@
 
 use super::*;
 
+mod several;
+
 const JOB: &str = "/t/migrate";
 
 /// The migration of version "b" runs, and the old workers serve.
@@ -12,7 +14,7 @@ fn migrating(edition: u8, job_keys: &str) -> World {
 }
 
 fn is_over(world: &mut World) -> bool {
-    world.advance(secs(600));
+    world.advance(secs(90));
     world.member(JOB).has_failed_alone()
 }
 
