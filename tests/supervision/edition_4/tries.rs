@@ -96,3 +96,91 @@ fn exits_with_0_neither_take_the_good_mark_nor_end_a_try() {
     exit_regularly(&mut world);
     assert!(world.member("/t/a").downtime.is_none());
 }
+
+/// A pool on two nodes. It prefers `n1`, which has room for all workers but the last.
+fn pool_that_prefers_n1(count: u32) -> World {
+    let mut world = World::under(RULES, &["n2"]);
+    world.join("n1", count - 1, &["disk=fast"]);
+    let keys = format!("count = {count}\nplace.prefer = ['disk=fast']");
+    world.apply(&spec(4, &[("a", &keys)]));
+    world
+}
+
+fn node_of_next_run(world: &mut World, child: &str) -> String {
+    world.advance_to_run(child);
+    world.node_of(child).unwrap()
+}
+
+#[test]
+fn one_healthy_sibling_on_another_node_moves_a_try_and_one_on_its_own_node_does_not() {
+    for (stopped, node) in [(None, "n2"), (Some("/t/a/2"), "n1")] {
+        let mut world = pool_that_prefers_n1(3);
+        if let Some(sibling) = stopped {
+            world.stop(sibling);
+        }
+        crash(&mut world, "/t/a/0", 6);
+        assert_eq!(node_of_next_run(&mut world, "/t/a/0"), node);
+    }
+}
+
+#[test]
+fn a_try_avoids_no_node_once_it_has_failed_beside_its_only_healthy_sibling() {
+    let mut world = pool_that_prefers_n1(2);
+    crash(&mut world, "/t/a/0", 6);
+    assert_eq!(node_of_next_run(&mut world, "/t/a/0"), "n2");
+    world.join("n3", 100, &[]);
+    crash(&mut world, "/t/a/0", 1);
+    assert_eq!(node_of_next_run(&mut world, "/t/a/0"), "n1");
+}
+
+#[test]
+fn only_the_process_that_made_a_tree_fail_resets_the_pause_of_that_tree() {
+    let root = "edition = 4\nname = 't'\nwhen_spent = 'escalate'\nintensity.max_restarts = 0";
+    let slow = "backoff.reset_after = '20s'";
+    for (culprit, other, pause) in [("", slow, 1), (slow, "", 10)] {
+        let mut world = running(RULES, &written(root, &[("culprit", culprit), ("other", other)]));
+        crash(&mut world, "/t/culprit", 4);
+        world.advance_to_run("/t/culprit");
+        world.advance(secs(5));
+        crash(&mut world, "/t/other", 1);
+        assert!(is_about(time_to_run(&mut world, "/t/culprit"), pause), "{pause}");
+    }
+}
+
+#[test]
+fn a_crash_during_a_try_begins_its_time_anew_although_an_earlier_ending_was_free() {
+    let mut world = running(RULES, &spec(4, &[("a", "recover.one_start = false")]));
+    world.restart("/t/a");
+    crash(&mut world, "/t/a", 6);
+    world.advance_to_run("/t/a");
+    world.advance(secs(20));
+    crash(&mut world, "/t/a", 1);
+    world.advance(secs(20));
+    assert!(world.member("/t/a").downtime.is_some());
+    world.advance(secs(20));
+    assert!(world.member("/t/a").downtime.is_none());
+}
+
+#[test]
+fn only_the_crashes_of_one_process_under_the_new_spec_take_its_good_mark() {
+    let (a, b) = ("/t/a", "/t/b");
+    for (before, after, stays_good) in [
+        (&[][..], &[a, b, a, b][..], true),
+        (&[b, b], &[b], true),
+        (&[], &[b, a, b, b], false),
+    ] {
+        let mut world = running(RULES, &spec(4, &[("a", ""), ("b", "")]));
+        let crash_slowly = |world: &mut World, children: &[&str]| {
+            for child in children {
+                crash(world, child, 1);
+                world.advance(secs(6));
+            }
+        };
+        crash_slowly(&mut world, before);
+        world.apply(&spec(4, &[("a", "cwd = 'new'\nupdate = false"), ("b", "")]));
+        world.advance(secs(6));
+        crash_slowly(&mut world, after);
+        let specs = report::kept_specs(&world.sim.cluster, &path("/t").tree()).unwrap();
+        assert_eq!(specs[1].complete, stays_good, "{before:?} {after:?}");
+    }
+}
