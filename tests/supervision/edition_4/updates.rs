@@ -2,6 +2,9 @@
 
 use super::*;
 
+mod several_copies;
+mod several_failures;
+
 const WORKERS: [&str; 2] = ["/t/web/0", "/t/web/1"];
 
 fn pool(edition: u8, version: &str, keys: &str) -> TreeSpec {
@@ -137,7 +140,7 @@ fn a_written_revert_also_happens_in_an_outage_and_then_finishes() {
 }
 
 #[test]
-fn workers_that_are_down_keep_their_old_spec_until_the_migration_has_succeeded() {
+fn workers_that_are_down_return_in_their_old_version_if_the_migration_fails() {
     for rules in [9, RULES] {
         let mut world = running(rules, &site(3, "a", ""));
         WORKERS.iter().for_each(|worker| crash(&mut world, worker, 6));
