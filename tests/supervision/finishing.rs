@@ -13,6 +13,7 @@ use pando_rules_harness::rules::specs::{path, written};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::{Command, RULES, Stamp, report};
 
+mod several;
 mod waits;
 
 const TEN_MINUTES: Duration = Duration::from_secs(600);
@@ -216,15 +217,17 @@ fn a_prompt_stop_never_waits_and_ends_a_wait_that_is_under_way() {
 
 #[test]
 fn a_group_that_restarts_after_a_crash_does_not_wait() {
-    for is_restarted in [false, true] {
-        let mut world = running(&site("strategy = 'one_for_all'"));
+    let root = "edition = 4\nname = 't'\nstrategy = 'one_for_all'";
+    // A member without a mailbox ends the wait just by being down. Another worker does not.
+    for (is_restarted, other) in [(false, ""), (true, ""), (true, WORKER)] {
+        let mut world = running(&written(root, &[("w", POOL), ("other", other)]));
         let before = run_number(&world, "/t/w/0");
         if is_restarted {
             world.restart("/t/w/0");
         }
-        world.crash("/t/web", 1);
+        world.crash("/t/other", 1);
         world.advance(Duration::from_secs(5));
-        assert!(is_whole(&world) && run_number(&world, "/t/w/0") > before);
+        assert!(is_whole(&world) && run_number(&world, "/t/w/0") > before, "{other}");
     }
 }
 
