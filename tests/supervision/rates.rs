@@ -96,6 +96,18 @@ fn retries_count_towards_the_rate() {
 }
 
 #[test]
+fn the_last_attempt_after_a_hang_gets_its_turn_although_no_other_message_waits() {
+    let mut world = rested("mailbox = { rate = '1/m', max_crashes = 2 }");
+    send(&mut world, 1);
+    let (hands, error) = (holds(&world, 0), "it hung".into());
+    answer(&mut world, 0, &hands, &Word::Hung { error });
+    world.advance(MINUTE - ms(1));
+    assert_eq!(delivered(&world), 1);
+    world.advance(ms(1));
+    assert_eq!(delivered(&world), 2);
+}
+
+#[test]
 fn a_message_counts_again_if_a_node_or_a_worker_returns_it() {
     for word in [Word::Untouched, Word::Returned] {
         let mut world = with_rate("1/m");

@@ -18,6 +18,8 @@ use pando_supervision::{Command, RULES, mail, report};
 use super::backups::{restored, restored_tree};
 use super::leader_schedules::{JobHold, due_command};
 
+mod several;
+
 const MINUTE: Duration = Duration::from_secs(60);
 pub const POOL: &str = "/t/w";
 const SLEEP: &str = "mailbox = {}\nsleep = {}";
