@@ -20,6 +20,7 @@ pub mod new_versions;
 pub mod node_losses;
 pub mod outages;
 mod recovery;
+mod several;
 mod sick_restarts;
 mod sickness;
 
