@@ -184,3 +184,14 @@ fn only_the_crashes_of_one_process_under_the_new_spec_take_its_good_mark() {
         assert_eq!(specs[1].complete, stays_good, "{before:?} {after:?}");
     }
 }
+
+#[test]
+fn a_try_has_a_whole_budget_once_a_spec_lets_its_process_escalate() {
+    let mut world = running(RULES, &spec(4, &[("a", "")]));
+    crash(&mut world, "/t/a", 6);
+    world.advance_to_run("/t/a");
+    world.apply(&spec(4, &[("a", "when_spent = 'escalate'")]));
+    assert!(world.member("/t/a").downtime.is_some());
+    crash(&mut world, "/t/a", 1);
+    assert!(!world.member("/t/a").has_failed_alone());
+}

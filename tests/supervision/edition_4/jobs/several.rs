@@ -1,5 +1,6 @@
 //! Tests the retries of awaited jobs if there are several jobs, waiting children, trees or nodes.
 
+use pando_protocol::ids::NodeName;
 use pando_protocol::message::Difference;
 
 use super::*;
@@ -121,4 +122,54 @@ fn a_spec_lists_no_failed_job_of_a_stopped_tree_as_started() {
     world.stop("/t");
     let differences = world.apply(&two_jobs(3, "b", "b"));
     assert_eq!(JOBS.map(|job| times_listed(&differences, job)), [0; 2]);
+}
+
+#[test]
+fn a_job_avoids_a_node_only_for_its_last_eight_endings() {
+    let keys = "backoff = { base = '1s', cap = '1s' }\nplace.prefer = ['disk=fast']";
+    let fast: NodeName = "n1".parse().unwrap();
+    let mut failed = World::under(RULES, &["n2"]);
+    failed.join("n1", 100, &["disk=fast"]);
+    failed.apply(&site(4, "a", keys));
+    crash(&mut failed, JOB, 1);
+    failed.change(Change::Drain(fast.clone())).unwrap();
+    crash(&mut failed, JOB, 6);
+    for node in ["n3", "n1"] {
+        crash(&mut failed, JOB, 1);
+        let mut world = failed.clone();
+        world.join("n3", 100, &[]);
+        world.change(Change::Undrain(fast.clone())).unwrap();
+        time_to_run(&mut world, JOB);
+        assert_eq!(world.node_of(JOB).unwrap(), node);
+    }
+}
+
+/// A tree whose only child finds no room. Nothing else waits then, so only a new spec makes the rules look at a pause.
+fn without_room(keys: &str) -> TreeSpec {
+    written("name = 'u'", &[("api", &format!("slots = 1000\n{keys}"))])
+}
+
+fn lone_job(recover_base: &str) -> TreeSpec {
+    let root = format!("edition = 4\nname = 't'\nrecover.base = '{recover_base}'");
+    written(&root, &[("migrate", "job = true\nretries = 'unlimited'")])
+}
+
+#[test]
+fn a_spec_of_another_tree_shortens_the_pause_if_its_child_that_is_down_now_names_the_job() {
+    let mut world = World::under(RULES, &["n1"]);
+    world.apply(&lone_job("1s"));
+    world.apply(&without_room(""));
+    crash(&mut world, JOB, 1);
+    world.apply(&without_room("after = '/t/migrate'"));
+    assert!(is_about(time_to_run(&mut world, JOB), 1));
+}
+
+#[test]
+fn a_spec_with_a_faster_recovery_shortens_the_pause_of_a_job_that_another_tree_misses() {
+    let mut world = World::under(RULES, &["n1"]);
+    world.apply(&lone_job("1m"));
+    world.apply(&without_room("after = '/t/migrate'"));
+    crash(&mut world, JOB, 1);
+    world.apply(&lone_job("1s"));
+    assert!(is_about(time_to_run(&mut world, JOB), 1));
 }

@@ -137,3 +137,56 @@ fn a_halted_update_is_finished_once_the_last_of_its_old_children_is_removed() {
     }
     assert!(!is_halted(&world));
 }
+
+#[test]
+fn explain_names_a_halted_update_before_one_in_progress() {
+    let version = |cwd: &str| {
+        let keys = format!("count = 2\ncwd = '{cwd}'\nupdate = {{ healthy_for = '1m', within = '1h' }}");
+        spec(4, &[("api", &keys), ("web", &keys)])
+    };
+    for pool in ["/t/api", "/t/web"] {
+        let mut world = running(RULES, &version("a"));
+        world.apply(&version("b"));
+        crash(&mut world, &format!("{pool}/0"), 6);
+        let story = report::explain(&world.sim.cluster, &path("/t"))
+            .unwrap()
+            .update
+            .unwrap();
+        assert!(story.starts_with(&format!("{pool}: update halted")), "{story}");
+    }
+}
+
+#[test]
+fn the_runs_that_never_got_ready_no_longer_count_once_their_worker_has_passed() {
+    let mut world = running(RULES, &pool(4, "a", ""));
+    world.sim.silent.extend(world.sim.runners.keys().cloned());
+    apply_unready(&mut world, pool(4, "b", ""));
+    world.exit(WORKERS[0], ExitHow::Signal(Signal::TERM), None);
+    for _ in 0..3 {
+        world.advance(secs(2));
+        let node = world.run(WORKERS[0]).unwrap().node.clone();
+        world.sim.act(&node).unwrap();
+        world.sim.start_due(&node).unwrap();
+        world.crash(WORKERS[0], 1);
+    }
+    assert!(is_halted(&world));
+    world.sim.silent.clear();
+    world.advance_to_run(WORKERS[0]);
+    world.advance(secs(11));
+    assert_eq!(versions(&world), ["b", "b"]);
+    crash(&mut world, WORKERS[0], 1);
+    assert_eq!(world.count(EventKind::UpdateHalted, "/t/web"), 1);
+}
+
+#[test]
+fn the_failed_spare_worker_of_a_halted_update_gives_way_to_an_old_one_for_a_restart() {
+    let spare = "/t/web/2";
+    let mut world = updating(RULES, 4, "update.extra = 1");
+    crash(&mut world, spare, 6);
+    assert!(is_halted(&world) && version(&world, spare) == "b");
+    let before = world.run(WORKERS[0]).unwrap().incarnation;
+    world.restart("/t/web");
+    world.advance(secs(15));
+    assert_ne!(world.run(WORKERS[0]).unwrap().incarnation, before);
+    assert!(is_halted(&world) && versions(&world) == ["a", "a"]);
+}
