@@ -1,6 +1,6 @@
 //! Tests planned stops among several mailboxes, messages or nested supervisors that differ.
 
-use pando_protocol::mail::{Settlement, Word};
+use pando_protocol::mail::{Readiness, Settlement, Word};
 
 use super::*;
 
@@ -169,4 +169,42 @@ fn an_update_names_the_oldest_message_that_has_not_failed_before() {
     world.advance(SECOND * 10);
     let waiting = world.row("/t/w/0").waiting.unwrap();
     assert_eq!(waiting, "the update needs the result of its first message, job-0");
+}
+
+#[test]
+fn added_children_wait_for_no_worker_of_a_converted_pool_while_one_of_them_finishes() {
+    let mut world = running(&spec(&[("w", POOL), ("old", "")]));
+    // The second worker cannot finish, because it is not ready. Its node never confirms the stop.
+    world.silence(&world.node_of("/t/w/1").unwrap());
+    world.crash("/t/w/1", 1);
+    world.apply(&spec(&[("w", WORKER), ("new", "")]));
+    assert_eq!(finishing_workers(&world), ["/t/w/0"]);
+    assert!(world.run("/t/w/1").is_some());
+    assert!(world.run("/t/new").is_some());
+}
+
+#[test]
+fn a_worker_on_an_older_node_stops_at_once_although_a_new_spec_gives_it_time_to_finish() {
+    let version = |keys: &str| written("edition = 3\nname = 't'", &[("w", keys)]);
+    for (rules, finishes) in [(9, false), (10, true)] {
+        let mut world = running(&version(WORKER));
+        let run = world.run("/t/w").unwrap().clone();
+        let asks_for_messages = Observation::WorkerReady {
+            path: path("/t/w"),
+            incarnation: run.incarnation,
+            readiness: Readiness {
+                starts: true,
+                prefetch: 1,
+            },
+        };
+        world.say(run.node.as_str(), asks_for_messages);
+        world.command(Command::NodeKnows {
+            node: run.node,
+            session: run.session,
+            rules,
+            enforces: None,
+        });
+        world.apply(&version("mailbox.finish_within = '1m'\ncwd = 'new'"));
+        assert_eq!(is_finishing(&world, "/t/w"), finishes, "{rules}");
+    }
 }
