@@ -155,7 +155,7 @@ fn is_good(world: &World) -> bool {
     specs.iter().any(|spec| spec.current && spec.complete)
 }
 
-fn blocked(world: &World) -> Option<String> {
+pub fn blocked(world: &World) -> Option<String> {
     let rows = mail::report::mailboxes(&world.sim.cluster, Some(&path(POOL))).unwrap();
     rows[0].blocked.clone()
 }

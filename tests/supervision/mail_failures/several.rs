@@ -1,16 +1,21 @@
 //! Tests hangs and last attempts if several messages or workers differ.
 
 use pando_protocol::cause::ExitHow;
+use pando_protocol::spec::TreeSpec;
 use pando_rules_harness::rules::specs::{path, written};
 use pando_rules_harness::rules::world::World;
 
 use super::handlers::secs;
 use super::*;
-use crate::sleep::{POOL, answer, change, holds, mailbox, send, started};
+use crate::sleep::{POOL, answer, blocked, change, holds, mailbox, send, started};
+
+fn pool_spec(count: u32, mailbox: &str) -> TreeSpec {
+    let keys = format!("count = {count}\nmailbox = {{ {mailbox} }}");
+    written("edition = 4\nname = 't'", &[("w", &keys)])
+}
 
 fn pool(count: u32, mailbox: &str) -> World {
-    let keys = format!("count = {count}\nmailbox = {{ {mailbox} }}");
-    started(&written("edition = 4\nname = 't'", &[("w", &keys)]))
+    started(&pool_spec(count, mailbox))
 }
 
 /// The numbers of the messages that a worker holds.
@@ -135,5 +140,27 @@ fn a_last_attempt_finds_the_one_sick_worker_that_has_become_ready_since_the_hang
         assert_eq!(mailbox(&world).workers.values().filter(|one| one.is_sick()).count(), 2);
         change(&mut world, Change::Resume(path(POOL)));
         assert_eq!(numbers(&world, index), [1], "{index}");
+    }
+}
+
+#[test]
+fn a_last_attempt_is_not_said_to_wait_for_a_success_once_any_worker_has_had_one() {
+    for has_succeeded in [false, true] {
+        let mut world = pool(3, "max_crashes = 2");
+        keep_starting(&mut world, "/t/w/2");
+        world.stop("/t/w/1");
+        send(&mut world, 3);
+        change(&mut world, Change::Pause(path(POOL)));
+        world.start("/t/w/1");
+        say(&mut world, 0, 1, hung());
+        if has_succeeded {
+            say(&mut world, 0, 2, done());
+        }
+        // The worker that has succeeded has no room for the last attempt.
+        world.apply(&pool_spec(3, "max_crashes = 2, prefetch = 1"));
+        change(&mut world, Change::Resume(path(POOL)));
+        assert_eq!(mailbox(&world).waiting(), 1);
+        let why = blocked(&world).unwrap_or_default();
+        assert_eq!(why.contains("gets ready or succeeds"), !has_succeeded, "{why}");
     }
 }

@@ -172,3 +172,33 @@ fn a_spec_renews_the_budget_of_a_worker_unless_only_its_mailbox_changes() {
         assert_eq!(world.member("/t/w/0").has_failed_alone(), !is_renewed, "{keys}");
     }
 }
+
+#[test]
+fn one_added_worker_is_trial_enough_although_an_old_one_is_awake_too() {
+    let version = |count: u32, name: &str| {
+        let keys = format!("count = {count}\nmailbox = {{}}\nsleep.keep = 1\nenv.VERSION = '{name}'");
+        written("edition = 4\nname = 't'", &[("w", &keys)])
+    };
+    let mut world = started(&version(2, "old"));
+    world.advance(2 * MINUTE);
+    world.apply(&version(5, "new"));
+    let added = ["/t/w/2", "/t/w/3", "/t/w/4"];
+    assert_eq!(added.map(|at| world.member(at).is_asleep()), [false, true, true]);
+}
+
+#[test]
+fn a_spec_ends_the_backoff_of_a_group_unless_only_a_mailbox_changes() {
+    let version = |keys: &str| {
+        let worker = format!("backoff = {{ base = '1m', cap = '1m' }}\n{keys}");
+        let root = "edition = 4\nname = 't'\nstrategy = 'one_for_all'";
+        written(root, &[("w", &worker), ("web", "")])
+    };
+    let mut delayed = started(&version("mailbox = {}"));
+    delayed.crash_times("/t/w", 2);
+    delayed.settle();
+    for (keys, starts) in [("", false), ("env.VERSION = 'new'", true)] {
+        let mut world = delayed.clone();
+        world.apply(&version(&format!("mailbox.prefetch = 2\n{keys}")));
+        assert_eq!(world.is_ready("/t/web"), starts, "{keys}");
+    }
+}
