@@ -26,9 +26,9 @@ pub struct World {
 impl Default for World {
     /// A cluster without nodes that follows the newest rules.
     fn default() -> Self {
-        let mut sim = Sim::default();
-        sim.cluster.head.rules = pando_supervision::RULES;
-        Self { sim }
+        let mut world = Self::at_first_version();
+        world.command(Command::RaiseRules(pando_supervision::RULES));
+        world
     }
 }
 
