@@ -378,7 +378,7 @@ pub fn restored_tree(state: &Cluster, tree: &str) -> World {
     world
 }
 
-fn tree_steps(state: &Cluster, tree: &str) -> Vec<RestoreAction> {
+pub fn tree_steps(state: &Cluster, tree: &str) -> Vec<RestoreAction> {
     let step = |action| match action {
         RestoreAction::Begin(summary) => TreeStep::Begin {
             rules: summary.rules,

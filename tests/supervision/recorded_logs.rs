@@ -1,387 +1,55 @@
 //! Tests that a recorded log replays to the same state in every build that knows its version of the rules.
-//!
-//! ```text
-//!   tests/fixtures/rules/v2/groups.log    one folder for each version, one file for each story
-//!     state 1f0c…                         the hash of the state that the log comes to: all of it, the texts of events included
-//!     0a31…                               the log, one entry a line, as it stands on disk
-//! ```
 
-use std::fmt::Write;
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+mod conditions;
+mod conversions;
+mod old_branches;
+mod search;
+mod stories;
 
-use pando_protocol::cause::ExitHow;
-use pando_protocol::codec::{ENTRY_LIMIT, decode, encode};
-use pando_protocol::mail::Letters;
-use pando_protocol::message::Change;
-use pando_protocol::spec::{AutoShutdown, ChildSpec, Intensity, OnDisconnect, Restart, Strategy};
-use pando_rules_harness::mail::machines::{Health, Kind};
-use pando_rules_harness::mail::sim::{MailSim, PoolSettings, at};
-use pando_rules_harness::rules::replay::replay;
-use pando_rules_harness::rules::rng::SeededRng;
-use pando_rules_harness::rules::specs::{budget, nested, permanent, process, tree, with_restart, written};
-use pando_rules_harness::rules::world::World;
-use pando_supervision::{Batch, Cluster, Command, EndProof, RULES, Stamp, apply};
+use std::sync::LazyLock;
 
-/// Records anew where it says `rewrite`, as for golden bytes.
-const SWITCH: &str = "PANDO_GOLDEN";
+use pando_rules_harness::rules::recorded::{self, Recorded, final_hash};
+use pando_supervision::{Cluster, Command, RULES};
 
-type Log = Vec<(Stamp, Command)>;
-type Story = fn() -> Log;
+const HOW_TO_RECORD: &str = "PANDO_GOLDEN=rewrite cargo test --workspace --test supervision recorded";
 
-/// What is recorded of the newest version.
-const STORIES: [(&str, Story); 32] = [
-    ("finishing", crate::finishing::story),
-    ("fixed_ports", crate::fixed_ports::story),
-    ("good_specs", crate::good_specs::story),
-    ("avoided_nodes", crate::avoided_nodes::story),
-    ("idle_group", crate::avoided_nodes::story_of_an_idle_group),
-    ("sleep", crate::sleep::story),
-    ("trials", crate::mail_failures::node_losses::story),
-    ("trees", trees),
-    ("groups", groups),
-    ("losses", losses),
-    ("unproven", crate::unproven::story),
-    ("left_folders", crate::left_folders::story),
-    ("drains", drains),
-    ("suspects", || crate::suspects::story().sim.log),
-    ("mail", mail),
-    ("results", crate::results::story),
-    ("failing_workers", crate::mail_failures::new_versions::story),
-    ("mail_outages", crate::mail_failures::outages::story),
-    ("schedules", crate::schedules::story),
-    ("unique", crate::unique::story),
-    ("unique_schedules", crate::schedules::story_of_unique_messages),
-    ("policies", policies),
-    ("recovery", crate::recovery::story),
-    ("edition_4", crate::edition_4::story),
-    ("liveness", super::liveness::story),
-    ("on_demand", crate::on_demand::story),
-    ("outages", crate::outages::story),
-    ("jobs", crate::jobs::story),
-    ("tokens", crate::access::story),
-    ("revocations", crate::access::story_of_revocations),
-    ("restore", super::backups::story),
-    ("restore_every_node", super::backups::story_of_a_pool_on_every_node),
-];
+/// All recorded logs. With `PANDO_GOLDEN=rewrite`, those of the newest version are recorded again first, and each
+/// of its conditions gets a log for its old branch. No existing file of an older version changes.
+static LOGS: LazyLock<Vec<Recorded>> = LazyLock::new(|| {
+    if std::env::var("PANDO_GOLDEN").is_ok_and(|mode| mode == "rewrite") {
+        for (name, story) in stories::STORIES {
+            recorded::write(RULES, name, &story());
+        }
+        search::record_missing_logs();
+    }
+    recorded::read_all()
+});
 
 #[test]
 fn a_recorded_log_replays_to_its_recorded_state() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/rules");
-    let newest = root.join(format!("v{RULES}"));
-    if std::env::var(SWITCH).is_ok_and(|mode| mode == "rewrite") {
-        record(&newest);
-    }
-    for file in files(&root).into_iter().flat_map(|version| files(&version)) {
-        let text = fs::read_to_string(&file).expect("it can be read");
-        let (state, log) = text.split_once('\n').expect("the state stands above the log");
-        let found = state_of(&log.lines().flat_map(entry).collect());
+    for Recorded { name, hash, log, .. } in LOGS.iter() {
         assert_eq!(
-            state,
-            found,
-            "{} comes to another state than it did: the rules of its version have changed.\n\
+            *hash,
+            final_hash(log),
+            "{name} comes to another state than it did: the rules of its version have changed.\n\
              While a cluster is upgraded, voters of two builds apply one log, and have to agree to the byte.\n\
-             If a release has this version: raise RULES in node/supervision/src/versions.rs, add a RuleChange there, \
+             If a release has this version: add a RuleChange to node/supervision/src/versions.rs, \
              and do what is new only if the cluster follows it.\n\
-             If no release has it yet, and the change is meant: {}",
-            file.strip_prefix(&root).unwrap_or(&file).display(),
-            how_to_record()
+             If no release has it yet, and the change is meant: {HOW_TO_RECORD}"
         );
     }
-    assert!(
-        newest.is_dir(),
-        "nothing is recorded of version {RULES} of the rules: {}",
-        how_to_record()
-    );
 }
 
 #[test]
-fn the_rules_can_be_raised_at_any_entry_of_an_older_log_with_failed_messages() {
-    for version in 2..RULES {
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../fixtures/rules/v{version}/mail.log"));
-        let mut cluster = Cluster::default();
-        for (stamp, command) in fs::read_to_string(file)
-            .expect("it can be read")
-            .lines()
-            .skip(1)
-            .flat_map(entry)
-        {
-            apply(&mut cluster, stamp, command);
-            let mut raised = cluster.clone();
-            apply(&mut raised, stamp, Command::RaiseRules(RULES));
-            pando_rules_harness::invariants::check(&raised)
-                .unwrap_or_else(|broken| panic!("version {version}: {broken:?}"));
-            let dead = |cluster: &Cluster| cluster.mailbox(&at()).map(|mailbox| mailbox.dead.clone());
-            assert_eq!(dead(&raised), dead(&cluster));
-        }
-    }
-}
-
-fn how_to_record() -> String {
-    format!("{SWITCH}=rewrite cargo test --workspace --test supervision recorded")
-}
-
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let mut found: Vec<PathBuf> = fs::read_dir(folder)
-        .expect("it is a folder")
-        .map(|entry| entry.expect("it can be read").path())
-        .collect();
-    found.sort();
-    found
-}
-
-fn record(folder: &Path) {
-    fs::create_dir_all(folder).expect("it can be made");
-    for (name, story) in STORIES {
-        let log = story();
-        let mut text = state_of(&log);
-        for (stamp, command) in log {
-            let bytes = encode::<ENTRY_LIMIT>(&Batch {
-                stamp,
-                commands: vec![command],
-            })
-            .expect("it can be written");
-            text.push('\n');
-            bytes
-                .iter()
-                .for_each(|byte| write!(text, "{byte:02x}").expect("a text takes all"));
-        }
-        fs::write(folder.join(format!("{name}.log")), text + "\n").expect("it can be written");
-    }
-}
-
-fn entry(line: &str) -> Log {
-    let byte = |at| u8::from_str_radix(&line[at..at + 2], 16).expect("two digits");
-    let bytes: Vec<u8> = (0..line.len()).step_by(2).map(byte).collect();
-    let Batch { stamp, commands } =
-        decode::<Batch, ENTRY_LIMIT>(&bytes).expect("what was written once is read for ever");
-    commands.into_iter().map(|command| (stamp, command)).collect()
-}
-
-fn state_of(log: &Log) -> String {
-    let hashes = replay(log, log.len(), None).expect("it can be written");
-    format!("state {:016x}", hashes.last().expect("it has entries").1)
-}
-
-fn world(nodes: &[(&str, u32)]) -> World {
-    let mut world = World::at_first_version();
-    world.command(Command::RaiseRules(RULES));
-    for (name, slots) in nodes {
-        world.join(name, *slots, &[&format!("at={name}")]);
-    }
-    world
-}
-
-fn advance(world: &mut World, seconds: u64) {
-    world.advance(Duration::from_secs(seconds));
-}
-
-/// Restart types, backoff, a budget that is spent, operators, changed specs, a program that cannot be started.
-fn trees() -> Log {
-    let mut world = world(&[("n1", 20), ("n2", 20)]);
-    let significant = |id, restart| process(id, |child, _| (child.restart, child.significant) = (restart, true));
-    let pool = |program: &str| {
-        let x = process("x", |_, spec| spec.command.program = program.into());
-        nested(
-            "pool",
-            |_, pool| pool.intensity = budget(1, 60),
-            vec![x, permanent("y")],
-        )
-    };
-    let ends = nested(
-        "ends",
-        |child, ends| (child.restart, ends.auto_shutdown) = (Restart::Transient, AutoShutdown::AllSignificant),
-        vec![
-            permanent("z"),
-            significant("once", Restart::Transient),
-            significant("job", Restart::Temporary),
-        ],
-    );
-    let spec = |program| tree("t", |_| {}, vec![permanent("a"), pool(program), ends.clone()]);
-    world.apply(&spec("true"));
-    world.crash_times("/t/pool/x", 2);
-    world.crash_times("/t/a", 3);
-    world.advance_to_run("/t/pool/y");
-    world.stop("/t/pool/y");
-    advance(&mut world, 5);
-    world.crash("/t/ends/job", 1);
-    world.crash("/t/ends/once", 0);
-    world.apply(&spec("false"));
-    world.restart("/t/a");
-    world.start("/t/pool/y");
-    world
-        .change(Change::Apply(tree("u", |_| {}, vec![permanent("b")])))
-        .expect("it is accepted");
-    world.exit("/u/b", ExitHow::StartFailed("no such program".into()), None);
-    advance(&mut world, 5);
-    world
-        .change(Change::Delete("u".parse().expect("a name")))
-        .expect("it is there");
-    world.settle();
-    world.sim.log
-}
-
-/// An update that finishes, one that is reverted, a dependency that goes down, and a child that fails alone.
-fn policies() -> Log {
-    let mut world = world(&[("n1", 9), ("n2", 9)]);
-    for version in ["a", "b", "c"] {
-        let web = format!("count = 3\ncwd = '{version}'\nafter = 'db'\nupdate.otherwise = 'revert'");
-        advance(&mut world, 40);
-        world.apply(&written(
-            "name = 't'\nwhen_spent = 'hold'",
-            &[("db", ""), ("web", &web)],
-        ));
-    }
-    world.crash_times("/t/web/0", 6);
-    world.crash_times("/t/db", 6);
-    world.crash("/t/web/1", 1);
-    world.crash("/t/web/2", 1);
-    world.start("/t/db");
-    advance(&mut world, 5);
-    world.sim.log
-}
-
-/// Both strategies, on one node and across nodes; a restart that widens, and a group that moves as one.
-fn groups() -> Log {
-    let mut world = world(&[("n1", 4), ("n2", 9), ("n3", 9)]);
-    let on = |id, node: &str| {
-        process(id, |_, spec| {
-            spec.place.require = [format!("at={node}").parse().expect("a label")].into();
-        })
-    };
-    let across = vec![on("a", "n1"), on("b", "n2"), on("c", "n3")];
-    world.apply(&tree("r", |root| root.strategy = Strategy::RestForOne, across));
-    let together = |ids: &[&str]| {
-        let children = ids.iter().map(|id| permanent(id)).collect();
-        tree(
-            "g",
-            |root| (root.strategy, root.colocate) = (Strategy::OneForAll, true),
-            children,
-        )
-    };
-    world.apply(&together(&["a", "b", "c"]));
-    world.crash("/r/b", 1);
-    world.crash("/r/a", 1);
-    advance(&mut world, 2);
-    world.crash("/g/b", 1);
-    world.settle();
-    world.restart("/g/b");
-    world.apply(&together(&["a", "b", "c", "d", "e", "f", "h", "i"]));
-    advance(&mut world, 5);
-    world.sim.log
-}
-
-/// More children than start at once after a loss, one that is kept, and a node that goes in a hurry.
-fn losses() -> Log {
-    let mut world = world(&[("n1", 100), ("n2", 100), ("n3", 100)]);
-    let many: Vec<ChildSpec> = (0..156).map(|nth| permanent(&format!("w{nth}"))).collect();
-    world.apply(&tree("t", |root| root.intensity = Intensity::Unlimited, many));
-    let kept = process("k", |_, spec| spec.on_disconnect = OnDisconnect::Keep);
-    world.apply(&tree("u", |_| {}, vec![kept, with_restart("job", Restart::Temporary)]));
-    world.lose("n1");
-    advance(&mut world, 5);
-    world.rejoin("n1");
-    let keeps = world.run("/u/k").expect("it runs").node.clone();
-    world.sim.lose(&keeps, EndProof::Lease).expect("every rule holds");
-    advance(&mut world, 5);
-    world.rejoin(keeps.as_str());
-    let last = "n3".parse().expect("a name");
-    world.sim.leave(&last).expect("every rule holds");
-    world.sim.stop_alone(&last);
-    advance(&mut world, 5);
-    world.sim.finish_leaving(&last).expect("every rule holds");
-    advance(&mut world, 5);
-    world.sim.log
-}
-
-/// A drain with room, one without, what crashes meanwhile, and one that is given up.
-fn drains() -> Log {
-    let mut world = world(&[("n1", 6), ("n2", 6)]);
-    world.apply(&tree(
-        "t",
-        |_| {},
-        vec![permanent("a"), permanent("b"), with_restart("job", Restart::Temporary)],
-    ));
-    let group =
-        |root: &mut pando_protocol::spec::SupervisorSpec| (root.strategy, root.colocate) = (Strategy::OneForAll, true);
-    world.apply(&tree(
-        "g",
-        group,
-        vec![permanent("a"), permanent("b"), permanent("c"), permanent("d")],
-    ));
-    for node in ["n1", "n2"] {
-        world
-            .change(Change::Drain(node.parse().expect("a name")))
-            .expect("it is known");
-        world.settle();
-        world.crash("/g/b", 1);
-        advance(&mut world, 3);
-    }
-    world.join("n3", 6, &[]);
-    advance(&mut world, 3);
-    world
-        .change(Change::Undrain("n1".parse().expect("a name")))
-        .expect("it is known");
-    advance(&mut world, 3);
-    world.sim.log
-}
-
-/// Messages that are handled, fail, kill their worker or their node; dead letters that are redriven and purged.
-fn mail() -> Log {
-    let health = Health {
-        starts: true,
-        at_once: 2,
-        prefetch: 4,
-        ..Health::default()
-    };
-    let mut sim = MailSim::new(&["n1", "n2", "n3", "n4", "n5"], PoolSettings::default(), health).expect("it begins");
-    let mut rng = SeededRng::new(1);
-    let nodes: Vec<_> = sim.machines.keys().cloned().collect();
-    let mut go_on = |sim: &mut MailSim| {
-        for _ in 0..12 {
-            for node in &nodes {
-                sim.poll(node, true).expect("it holds");
-                sim.work(node, &mut rng).expect("it holds");
-                while sim.deliver(node).expect("it holds") {}
+fn a_recorded_log_is_one_that_a_cluster_of_its_version_could_have_written() {
+    for Recorded { name, version, log, .. } in LOGS.iter() {
+        let mut rules = Cluster::default().head.rules;
+        for (index, (_, command)) in log.iter().enumerate() {
+            assert_eq!(command.readable_under(rules), Ok(()), "entry {index} of {name}");
+            if let Command::RaiseRules(raised) = command {
+                rules = rules.max(*raised);
             }
-            sim.advance(Duration::from_millis(200)).expect("it holds");
         }
-    };
-    let all: Vec<_> = Kind::ALL
-        .iter()
-        .map(|kind| (*kind, Some(format!("{kind:?}"))))
-        .collect();
-    sim.send(&all, false).expect("it holds").expect("they are taken in");
-    go_on(&mut sim);
-    // What succeeds shows that the workers are well, so that the messages pay on which they crashed.
-    for kinds in [
-        vec![(Kind::Poison, None)],
-        vec![(Kind::Good, None); 6],
-        vec![(Kind::Fails, None)],
-    ] {
-        sim.send(&kinds, kinds.len() == 1)
-            .expect("it holds")
-            .expect("they are taken in");
-        go_on(&mut sim);
-        go_on(&mut sim);
+        assert_eq!(rules, *version, "{name} ends at another version than its folder names");
     }
-    let changes = [
-        Change::Pause(at()),
-        Change::Redrive {
-            from: at(),
-            letters: Letters::default(),
-            rate: None,
-        },
-        Change::Resume(at()),
-        Change::PurgeDead {
-            from: at(),
-            letters: Letters::default(),
-        },
-    ];
-    for change in changes {
-        sim.change(change).expect("it holds").expect("it is accepted");
-        go_on(&mut sim);
-    }
-    sim.log
 }

@@ -30,6 +30,7 @@ pub mod places;
 pub mod planned;
 pub mod policies;
 pub mod ports;
+pub mod recorded;
 pub mod recovery;
 pub mod removal_waits;
 pub mod replay;

@@ -412,6 +412,14 @@ pub(super) fn no_message_waits_that_a_free_worker_could_take(cluster: &Cluster) 
                 withheld.push((&run.node, path));
             }
         }
+        // A node of a release before 0.7 gets no message with a key.
+        if fresh
+            .first()
+            .and_then(|number| mailbox.messages.get(number)?.content.key())
+            .is_some()
+        {
+            withheld.retain(|(node, _)| cluster.nodes[*node].rules >= 7);
+        }
         let spare = usize::from(!suspects.is_empty() || !culprits.is_empty() || !last_attempts.is_empty());
         let is_explained =
             |but_for: Option<&NodeName>| withheld.iter().filter(|(node, _)| Some(*node) != but_for).count() <= spare;
