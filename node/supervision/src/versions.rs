@@ -328,10 +328,6 @@ pub const WATCHDOG_WITHOUT_CHECK: RuleChange = RuleChange(RULES_8);
 /// Before, nodes had no penalties.
 pub const AVOID_FAILING_NODES: RuleChange = RuleChange(RULES_8);
 
-/// Placement knows whether the beats of a node are late.
-/// Before, the state did not record that.
-pub const AVOID_LATE_NODES: RuleChange = RuleChange(RULES_8);
-
 /// The state holds the lease of each session, and that for new ones.
 /// Before, it held neither.
 pub const STORE_LEASES: RuleChange = RuleChange(RULES_8);
@@ -404,8 +400,8 @@ pub const MARK_NEW_ARCHIVES: RuleChange = RuleChange(RULES_8);
 /// Before, it was refused.
 pub const WIDER_SPEC_VALUES: RuleChange = RuleChange(RULES_8);
 
-/// A task may run like a child, for `pando exec`.
-/// Before, it was refused.
+/// A node can run a task like a child, for `pando exec`.
+/// Before, it could not.
 pub const EXEC_TASKS: RuleChange = RuleChange(RULES_8);
 
 /// A job that had succeeded for a spec cannot block a revert to it.
@@ -449,10 +445,6 @@ pub const REFUSE_CONFLICTING_IDS: RuleChange = RuleChange(RULES_8);
 pub const FULL_MAILBOX_EXCEPTIONS: RuleChange = RuleChange(RULES_8);
 
 // Version 9
-
-/// A kept child with `place.stay` starts again after the lease, if its node has restarted in the same data folder.
-/// Before, it stayed unreachable unless the node could prove that all its processes were gone.
-pub const RESTART_IN_SAME_FOLDER: RuleChange = RuleChange(RULES_9);
 
 /// `node remove --dead` ends the expired sessions of the only voter while it is up, even if it has no record of them.
 /// Before, it was refused until the node had stopped, and nobody could answer then.

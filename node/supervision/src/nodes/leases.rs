@@ -7,14 +7,12 @@ use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::session::MAX_STORED_LEASE;
 
 use crate::state::transition::Transition;
-use crate::versions::{AVOID_LATE_NODES, STORE_LEASES};
+use crate::versions::STORE_LEASES;
 
 impl Transition<'_> {
     /// Sets the lease of new sessions. An existing session keeps its lease until its node reports another one.
     pub fn advise_lease(&mut self, lease: Duration) {
-        if self.cluster.follows(STORE_LEASES) {
-            self.cluster.records().head.grown_lease = lease.min(MAX_STORED_LEASE);
-        }
+        self.cluster.records().head.grown_lease = lease.min(MAX_STORED_LEASE);
     }
 
     /// Sets the longest lease that the node of a session may count on.
@@ -33,7 +31,7 @@ impl Transition<'_> {
             .nodes
             .get(name)
             .is_some_and(|node| node.current == Some(id));
-        if is_current && self.cluster.follows(AVOID_LATE_NODES) {
+        if is_current {
             self.node(name).is_late = is_late;
         }
     }

@@ -45,9 +45,7 @@ const LONGEST_QUEUE: Duration = Duration::from_secs(60);
 impl Transition<'_> {
     /// Records the length of a lease, which decides how far apart the node losses of one outage can be.
     pub fn note_lease(&mut self, lease: Duration) {
-        if self.cluster.follows(DELAY_VERDICTS) {
-            Arc::make_mut(&mut self.cluster.records().head.loss_watch).lease = lease;
-        }
+        Arc::make_mut(&mut self.cluster.records().head.loss_watch).lease = lease;
     }
 
     /// Records the loss of a node's session. For each child in `runs`, returns the updated evidence that this child

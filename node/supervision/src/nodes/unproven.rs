@@ -14,14 +14,11 @@ use crate::placement::start_rate_limit::{StartPace, start_delays};
 use crate::state::cluster::{Cluster, Node};
 use crate::state::run_end::RunEnd;
 use crate::state::transition::Transition;
-use crate::versions::{END_RUNS_OF_ONLY_VOTER, RESTART_IN_SAME_FOLDER};
+use crate::versions::END_RUNS_OF_ONLY_VOTER;
 
 impl Transition<'_> {
     /// Records what a node reports under the session `id` about its earlier sessions.
     pub(super) fn note_unproven(&mut self, name: &NodeName, id: SessionId, found: &[(SessionId, Surroundings)]) {
-        if !self.cluster.follows(RESTART_IN_SAME_FOLDER) {
-            return;
-        }
         for (older, surroundings) in found.iter().filter(|(older, _)| *older < id) {
             let Some(session) = self.session(name, *older) else {
                 continue;

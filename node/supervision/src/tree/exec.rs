@@ -31,15 +31,6 @@ pub(super) fn complete_exec(cluster: &Cluster, spec: &mut TreeSpec) -> Result<()
     let Some(mut exec) = task.exec.clone() else {
         return Ok(());
     };
-    if !cluster.follows(EXEC_TASKS) {
-        let what = "running a command like a child".into();
-        return Err(Rejection::RulesTooOld {
-            what,
-            needed: EXEC_TASKS.version(),
-            current: cluster.head.rules,
-            too_old: Vec::new(),
-        });
-    }
     known(cluster, &exec.child)?;
     exec.child = worker_of(cluster, &exec.child).unwrap_or(exec.child);
     let refused = |why| Rejection::WrongState {
