@@ -4,7 +4,7 @@
 use pando_node_api::problems::{Observations, ProblemMemory};
 use pando_protocol::problem::{Problem, Severity};
 use pando_rules_harness::rules::application::Application;
-use pando_rules_harness::rules::pairs::{Action, SLEEPS, cases, deployed};
+use pando_rules_harness::rules::pairs::{Action, SLEEPS, deployed, sampled_cases};
 use pando_rules_harness::rules::specs::path;
 use pando_supervision::Command;
 
@@ -22,7 +22,7 @@ fn problems(app: &mut Application, memory: &ProblemMemory) -> Vec<Problem> {
 }
 
 #[test]
-fn no_problem_is_left_after_any_pair_of_a_trouble_and_an_action() {
+fn no_problem_is_left_after_a_pair_of_a_trouble_and_an_action() {
     play_all(SLEEPS[0]);
 }
 
@@ -34,7 +34,10 @@ fn no_problem_is_left_either_if_the_queue_workers_sleep() {
 fn play_all(sleep: &'static str) {
     let start = deployed(sleep, true);
     let mut left = Vec::new();
-    for case in cases().into_iter().filter(|case| case.1 != Action::BrokenDeploy) {
+    for case in sampled_cases()
+        .into_iter()
+        .filter(|case| case.1 != Action::BrokenDeploy)
+    {
         let (mut app, memory) = (start.clone(), ProblemMemory::default());
         let watch = |app: &mut Application| {
             if app.world.sim.now.as_millis().is_multiple_of(5_000) && !app.lacks_leader {

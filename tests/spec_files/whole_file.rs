@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use pando_protocol::spec_file::{self, Format, MAX_FILE, SpecFileError};
+use pando_rules_harness::rules::is_long_run;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -108,7 +109,7 @@ fn a_file_of_the_wrong_kind_size_or_encoding_is_refused_before_it_is_parsed() {
 
 #[test]
 fn the_number_of_reported_mistakes_is_bounded() {
-    let bytes = usize::try_from(MAX_FILE).unwrap() / if pando_tests::rules::is_long_run() { 1 } else { 16 };
+    let bytes = usize::try_from(MAX_FILE).unwrap() / if is_long_run() { 1 } else { 16 };
     let children = "{\"id\":\"x\"},".repeat(bytes / 12);
     let text = format!("{{\"name\":\"t\",\"children\":[{children}3]}}");
     let error = spec_file::parse("t.json", Format::Json, &text).unwrap_err();
@@ -135,7 +136,7 @@ fn no_damage_to_a_file_makes_its_reader_panic() {
         ("shop-every-key.json", Format::Json),
     ] {
         let text = fs::read_to_string(fixture(name)).unwrap();
-        for _ in 0..5_000 {
+        for _ in 0..if is_long_run() { 5_000 } else { 1_000 } {
             let mut damaged: Vec<char> = text.chars().collect();
             for _ in 0..rng.random_range(1..4) {
                 let at = rng.random_range(0..damaged.len());

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use pando_rules_harness::rules::application::TICK;
-use pando_rules_harness::rules::pairs::{Action, Case, Moment, SLEEPS, Trouble, cases, deployed};
+use pando_rules_harness::rules::pairs::{Action, Case, Moment, SLEEPS, Trouble, cases, deployed, sampled_cases};
 
 fn play(cases: &[Case], sleep: &'static str, skips_checks: bool) {
     let start = deployed(sleep, skips_checks);
@@ -26,8 +26,8 @@ fn the_application_recovers_by_itself_from_each_fault_combined_with_each_operato
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn the_application_also_recovers_if_its_queue_workers_sleep() {
-    play(&cases(), SLEEPS[1], true);
-    play(&cases(), SLEEPS[2], false);
+    play(&sampled_cases(), SLEEPS[1], true);
+    play(&sampled_cases(), SLEEPS[2], false);
 }
 
 #[test]

@@ -20,13 +20,13 @@ const COMMANDS: usize = 200;
 /// Sequences of the basic generator.
 const SEQUENCES: Amount = Amount {
     few: 20,
-    usual: 250,
+    usual: 120,
     full: 5_000,
 };
 /// Sequences of each generator that adds a feature, such as updates or jobs.
 const SEQUENCES_OF_A_FEATURE: Amount = Amount {
     few: 4,
-    usual: 50,
+    usual: 25,
     full: 1_000,
 };
 /// How often each command, observation, change and kind of event must be reached in a full run.

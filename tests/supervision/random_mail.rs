@@ -13,7 +13,7 @@ use super::sequence_count::Amount;
 const ACTIONS: usize = 150;
 const SEEDS: Amount = Amount {
     few: 20,
-    usual: 150,
+    usual: 75,
     full: 2_000,
 };
 /// How often each thing that the model tells apart must be reached in the full run of the first seeds.

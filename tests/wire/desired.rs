@@ -5,17 +5,18 @@ use std::collections::BTreeMap;
 use pando_node_consensus::sessions::SentAssignments;
 use pando_node_runner::voters::assignments::Assignments;
 use pando_protocol::session::LeaderWord;
-use pando_rules_harness::rules::recorded::{self, Log};
+use pando_rules_harness::rules::is_long_run;
+use pando_rules_harness::rules::recorded::{self, Log, Recorded};
 use pando_supervision::desired::desired;
-use pando_supervision::{Cluster, apply};
+use pando_supervision::{Cluster, RULES, apply};
 
 #[test]
 fn the_changes_add_up_to_the_desired_state_after_each_command_of_the_recorded_logs() {
-    // The logs for single old branches tell no story, and some have thousands of children.
-    let stories = recorded::read_all()
+    let is_taken = |recorded: &Recorded| is_long_run() || recorded.version == RULES;
+    let logs = recorded::read_all()
         .into_iter()
-        .filter(|recorded| !recorded.name.contains("/before_"));
-    let logs = stories.map(|recorded| recorded.log);
+        .filter(is_taken)
+        .map(|recorded| recorded.log);
     // A busy leader does not see every state.
     let changes: usize = logs.map(|log| follow(&log, 1) + follow(&log, 3)).sum();
     assert!(changes > 100, "only {changes} changes were sent");

@@ -85,6 +85,12 @@ pub fn cases() -> Vec<Case> {
     all
 }
 
+/// Every fifth of the [`cases`], which still has each trouble, action and moment. A long run gets all.
+pub fn sampled_cases() -> Vec<Case> {
+    let step = if super::is_long_run() { 1 } else { 5 };
+    cases().into_iter().step_by(step).collect()
+}
+
 /// The application in its second version. Both versions are good. `sleep` is one of [`SLEEPS`].
 pub fn deployed(sleep: &'static str, skips_checks: bool) -> Application {
     let mut app = Application::new(skips_checks);
