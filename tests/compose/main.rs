@@ -37,7 +37,7 @@ fn a_cluster_with_the_built_programs_survives_its_node_processes_its_containers_
 }
 
 #[test]
-#[ignore = "needs a Docker engine and compiles Pando in it; `.ci/long image` runs it, and `.ci/run` if the Dockerfile has changed"]
+#[ignore = "needs a Docker engine and compiles Pando in it; `.ci/long image` runs it"]
 fn a_cluster_from_the_dockerfile_survives_its_node_processes_its_containers_and_its_leader() -> Result<()> {
     survive_all_faults(Image::Default)
 }
