@@ -1,7 +1,7 @@
 //! Checks at compile time that released structs and enum variants without a constructor keep their fields.
 //!
 //! A program can build them only with a literal. If this file does not compile, one of them has gained or lost a field,
-//! which breaks such programs. Add a new type or variant instead.
+//! which breaks such programs. Add a new type or variant instead, or remove its entry if the manual does not show it.
 
 use pando_protocol::*;
 

@@ -28,7 +28,7 @@ use super::dev_cluster::{DevCluster, has_own_network};
 use super::fifth::{self, folders, recovery, results};
 use super::fourth::{agents, homes, retries, watch};
 use super::rows::text_of;
-use super::third::{SETS, VOTERS, content, shown_id, working};
+use super::third::{SETS, VOTERS, content, shown_id, spec_texts, working};
 
 const RELEASE: &str = "7ffcb0ad";
 
@@ -36,6 +36,7 @@ const RELEASE: &str = "7ffcb0ad";
 async fn the_log_and_snapshot_of_each_voter_of_release_0_10_give_the_recorded_state() {
     let folder = unpacked(RELEASE);
     let state = fifth::checked_state(&folder).await;
+    spec_texts::assert_kept(&folder, &state).await;
     for set in SETS {
         stored_keys::assert_new_keys(&state, set).await;
         stored_keys::assert_old_defaults(&state, set).await;
