@@ -17,6 +17,9 @@ mod jobs;
 mod tries;
 mod updates;
 
+pub use jobs::crashed_during_a_pause;
+pub use updates::drained_while_halted;
+
 fn secs(count: u64) -> Duration {
     Duration::from_secs(count)
 }

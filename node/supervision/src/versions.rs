@@ -567,6 +567,16 @@ pub(crate) const IDLE_SIBLINGS_LEAVE: RuleChange = RuleChange(RULES_10);
 /// Before, a colocated one was placed beside that member and stopped again, over and over.
 pub(crate) const OLD_SESSION_HOLDS_TEMPORARY: RuleChange = RuleChange(RULES_10);
 
+// Version 11
+
+/// A child that ends shortens the pause of the failed job that it waits for.
+/// Before, it did so only during an update, a recovery or a wait for a dependency.
+pub(crate) const END_SHORTENS_JOB_PAUSE: RuleChange = RuleChange(RULES_11);
+
+/// A drain at once replaces the failed spare worker of a halted update by an old one.
+/// Before, that waited for the next change in the pool.
+pub(crate) const DRAIN_REVIEWS_SPARES: RuleChange = RuleChange(RULES_11);
+
 impl RuleChange {
     /// The first version of the rules that has this change.
     pub fn version(self) -> u32 {

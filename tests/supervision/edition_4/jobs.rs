@@ -169,3 +169,22 @@ fn a_second_job_shortens_the_pause_only_while_a_child_that_waits_for_it_is_down(
     world.crash("/t/web/0", 1);
     assert!(time_to_run(&mut world, JOB) <= secs(2));
 }
+
+#[test]
+fn a_child_that_crashes_shortens_the_pause_of_its_failed_migration_also_without_an_update() {
+    let mut world = crashed_during_a_pause();
+    assert!(is_about(time_to_run(&mut world, JOB), 1));
+}
+
+/// Only the migration has a new version. It fails, and then the child that comes after it crashes.
+pub fn crashed_during_a_pause() -> World {
+    let version = |cwd: &str| {
+        let job = format!("job = true\ncwd = '{cwd}'");
+        spec(4, &[("migrate", &job), ("web", "after = 'migrate'")])
+    };
+    let mut world = running(RULES, &version("a"));
+    world.apply(&version("b"));
+    crash(&mut world, JOB, 1);
+    crash(&mut world, "/t/web", 1);
+    world
+}

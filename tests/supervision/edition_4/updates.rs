@@ -209,3 +209,23 @@ fn the_last_old_copy_gives_its_slot_to_a_new_worker() {
         (Some(home), "b".into())
     );
 }
+
+#[test]
+fn the_failed_spare_worker_of_a_halted_update_gives_way_to_an_old_one_for_a_drain() {
+    let world = drained_while_halted();
+    let node = &world.run(WORKERS[0]).unwrap().node;
+    assert!(!world.sim.cluster.nodes[node].drained);
+    assert!(is_halted(&world) && versions(&world) == ["a", "a"]);
+}
+
+/// An update halts at its spare worker, and then the node of an old worker is drained.
+pub fn drained_while_halted() -> World {
+    let spare = "/t/web/2";
+    let mut world = updating(RULES, 4, "update.extra = 1");
+    crash(&mut world, spare, 6);
+    assert!(is_halted(&world) && version(&world, spare) == "b");
+    let node = world.run(WORKERS[0]).unwrap().node.clone();
+    world.change(Change::Drain(node)).unwrap();
+    world.advance(secs(15));
+    world
+}

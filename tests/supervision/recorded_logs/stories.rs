@@ -17,7 +17,7 @@ use pando_supervision::{Command, EndProof, RULES};
 type Story = fn() -> Log;
 
 /// The stories that are recorded under the newest version, each with the name of its file.
-pub const STORIES: [(&str, Story); 32] = [
+pub const STORIES: [(&str, Story); 34] = [
     ("finishing", crate::finishing::story),
     ("fixed_ports", crate::fixed_ports::story),
     ("good_specs", crate::good_specs::story),
@@ -42,6 +42,8 @@ pub const STORIES: [(&str, Story); 32] = [
     ("policies", policies),
     ("recovery", crate::recovery::story),
     ("edition_4", crate::edition_4::story),
+    ("job_pause", || crate::edition_4::crashed_during_a_pause().sim.log),
+    ("halted_spare", || crate::edition_4::drained_while_halted().sim.log),
     ("liveness", crate::liveness::story),
     ("on_demand", crate::on_demand::story),
     ("outages", crate::outages::story),

@@ -16,7 +16,7 @@ use crate::state::cluster::{Cluster, Node, Process, ProcessPhase, Run, RunPlan, 
 use crate::state::queries::{is_held_or_removed, is_startable, is_to_run, runs_on};
 use crate::state::text::quantity;
 use crate::state::transition::Transition;
-use crate::versions::PINNED_CHILDREN_STAY;
+use crate::versions::{DRAIN_REVIEWS_SPARES, PINNED_CHILDREN_STAY};
 
 impl Transition<'_> {
     /// Marks a node as drained, so that it gets no more work and its children move away. Returns the children whose
@@ -47,6 +47,9 @@ impl Transition<'_> {
             // has room.
             self.node(name).drained = true;
             self.expect_no_return(name);
+            if !self.cluster.index.turns.spares().is_empty() && self.cluster.follows(DRAIN_REVIEWS_SPARES) {
+                self.agenda.add_each(FollowUp::OfferTurn, moves.iter().cloned());
+            }
             let text = format!(
                 "{name} is drained: {} to move to other nodes",
                 quantity(&self.cluster, moves.len(), "[child is|children are]")

@@ -24,7 +24,7 @@ use crate::state::subtree::{entries_within, upwards, within};
 use crate::state::transition::Transition;
 use crate::state::turns::leaves_in_turn;
 use crate::state::working_state::WorkingState;
-use crate::versions::LARGE_WORK_IN_STEPS;
+use crate::versions::{END_SHORTENS_JOB_PAUSE, LARGE_WORK_IN_STEPS};
 
 mod downtimes;
 mod links;
@@ -351,11 +351,13 @@ pub(crate) struct StaleEntries {
 
 impl Transition<'_> {
     /// Marks the index entries of a member as out of date. If there are rolling updates, recoveries or runs that wait
-    /// for a dependency, it also schedules a check whether this member's change lets them continue.
+    /// for a dependency, or if the member comes after a job, it also schedules a check whether this member's change
+    /// lets them continue.
     pub fn reindex(&mut self, path: &Path) {
         if !self.cluster.rollouts.scopes().is_empty()
             || !self.cluster.dependency_waits.by_dependency().is_empty()
             || !self.cluster.index.downtimes.is_empty()
+            || (self.cluster.names_a_job(path) && self.cluster.follows(END_SHORTENS_JOB_PAUSE))
         {
             self.agenda.add(FollowUp::AdvanceWaits(path.clone()));
         }

@@ -73,6 +73,11 @@ impl Cluster {
             .collect()
     }
 
+    /// Whether this member, or a supervisor above it, names a job in `after`.
+    pub(crate) fn names_a_job(&self, path: &Path) -> bool {
+        !self.index.links.dependents.is_empty() && self.named_in_after(path).iter().any(|named| self.is_job(named))
+    }
+
     /// The first dependency of a process that is not ready.
     pub fn missing_dependency(&self, path: &Path) -> Option<Path> {
         self.dependencies(path)

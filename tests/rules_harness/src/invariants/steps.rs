@@ -214,10 +214,16 @@ fn counters_only_grow(before: &Cluster, after: &Cluster) -> Result<(), Broken> {
             && after.member(path).is_some_and(|new| !new.removed)
             && after.process(path).is_some_and(|new| new.spec.on_every_node)
     };
+    // The failed spare worker of a halted update gives its path to one with the old version.
+    let is_renewed_spare = |path: &Path| {
+        let spec = |cluster: &Cluster| Some(cluster.process(path).filter(|one| one.is_spare)?.spec.clone());
+        before.run(path).is_none() && spec(before).zip(spec(after)).is_some_and(|(old, new)| old != new)
+    };
     match after
         .members
         .iter()
         .filter_map(fewer)
+        .filter(|path| !is_renewed_spare(path))
         .find(|path| !is_new_spare(before, after, path) && !is_replaced(path))
     {
         Some(path) => Err(format!("{path} has fewer restarts than before")),
