@@ -156,6 +156,7 @@ fn a_large_node_is_filled_and_drained_in_steps() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn many_delays_that_are_due_at_once_end_in_steps() {
     let mut load = running(workers(2_500), 2_500);
     // These are enough nodes to take all children at once.

@@ -265,6 +265,7 @@ fn the_children_of_a_large_node_count_as_stopped_and_not_as_lost_after_a_cluster
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_node_that_shuts_down_stops_a_large_pool_in_steps() {
     for after_it in [vec![], vec![permanent("z")]] {
         let children = [pool("p", 2_100, |_, _| {})]

@@ -243,6 +243,7 @@ fn an_edit_names_the_data_that_the_child_stops_using() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_long_list_of_folders_is_cut() {
     let mut world = deleted();
     assert_eq!(apply(&mut world, spec("count = 103")), [LeftKind::OtherPath]);

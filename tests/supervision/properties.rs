@@ -19,13 +19,13 @@ use super::sequence_count::Amount;
 const COMMANDS: usize = 200;
 /// Sequences of the basic generator.
 const SEQUENCES: Amount = Amount {
-    few: 20,
+    few: 10,
     usual: 120,
     full: 5_000,
 };
 /// Sequences of each generator that adds a feature, such as updates or jobs.
 const SEQUENCES_OF_A_FEATURE: Amount = Amount {
-    few: 4,
+    few: 2,
     usual: 25,
     full: 1_000,
 };

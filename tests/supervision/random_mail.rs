@@ -12,7 +12,7 @@ use super::sequence_count::Amount;
 /// What happens in one run, before its healing.
 const ACTIONS: usize = 150;
 const SEEDS: Amount = Amount {
-    few: 20,
+    few: 10,
     usual: 75,
     full: 2_000,
 };

@@ -553,6 +553,7 @@ fn the_first_apply_wakes_one_worker_which_stays_until_the_spec_is_good() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_first_version_that_never_gets_ready_never_becomes_good() {
     let mut world = World::under(RULES, &["n1"]);
     world.change(Change::Apply(pool(SLEEP))).unwrap();

@@ -47,6 +47,7 @@ pub fn crash_on(story: &mut Story, number: u64) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn the_retry_delay_doubles_up_to_64_times_its_value_and_100_attempts_take_about_110_minutes() {
     let mut story = pool(1, |_| {});
     story.send(1);

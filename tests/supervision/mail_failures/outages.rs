@@ -297,6 +297,7 @@ fn minutes_between_deaths(story: &mut Story, mut fail: impl FnMut(&mut Story, u6
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn the_interval_between_last_attempts_doubles_only_after_crashes_and_hangs() {
     let sick_pool = |rules| {
         let mut story = pool(rules, 1);
@@ -315,6 +316,7 @@ fn the_interval_between_last_attempts_doubles_only_after_crashes_and_hangs() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_success_or_a_new_version_resets_the_interval_between_last_attempts() {
     for is_deploy in [false, true] {
         let mut story = pool(RULES, 1);

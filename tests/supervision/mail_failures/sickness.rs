@@ -175,6 +175,7 @@ fn a_restart_ends_only_the_present_wait_for_a_last_attempt_after_a_crash() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn an_outage_that_crashes_a_ready_worker_costs_five_messages_then_nine_in_an_hour_and_six_in_the_next() {
     let mut story = pool(1, |_| {});
     while !is_sick(&story) {

@@ -7,6 +7,7 @@ use pando_rules_harness::rules::rng::SeededRng;
 use super::*;
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn random_sequences_keep_the_promises_about_results_cancels_and_notices() {
     let seeds = if cfg!(debug_assertions) { 8 } else { 40 };
     for seed in 0..seeds {

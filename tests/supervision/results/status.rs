@@ -160,6 +160,7 @@ fn the_oldest_results_are_dropped_for_room_and_never_cause_a_refusal() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn many_results_are_dropped_in_steps_if_they_expire_or_are_no_longer_kept() {
     let mut queue = Queue::new(&format!("{KEEPS}, prefetch = 10000"));
     queue.load.send(JOBS, 45_000);
