@@ -153,11 +153,8 @@ fn a_received_snapshot_is_complete_or_else_refused_without_leaving_a_file() {
 
 #[test]
 fn a_large_state_is_cut_into_sections_and_chunks() {
-    let many = || {
-        std::iter::repeat_with(|| pando_supervision::parts::parts(&cluster(5)))
-            .flatten()
-            .take(300_000)
-    };
+    let few = Vec::from_iter(pando_supervision::parts::parts(&cluster(5)));
+    let many = || few.iter().cloned().cycle().take(300_000);
     let mut bytes = vec![];
     let size = format::write(&mut bytes, &header(9), many()).unwrap();
     assert_eq!(size, bytes.len() as u64);
