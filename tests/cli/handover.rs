@@ -359,6 +359,37 @@ async fn a_reload_keeps_the_port_open_and_restarts_only_the_mailbox_worker() {
 }
 
 #[tokio::test]
+async fn each_udp_query_during_a_handover_gets_an_answer() {
+    const QUERY: &[u8] = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x03web\x01t\x05pando\0\0\x01\0\x01";
+    const AT_ONCE: usize = 32;
+    let dns = free_socket();
+    let options = Options {
+        voters: 1,
+        agents: 0,
+        flags: vec![format!("--dns={dns}")],
+        ..Options::default()
+    };
+    let (installation, mut cluster) = Installation::with_options(options).await;
+    cluster.bring_up(&sleepers("name = 't'", &["web"])).await;
+    let client = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    client.connect(dns).unwrap();
+    client.set_read_timeout(Some(SOON)).unwrap();
+    let ask = || client.send(QUERY).unwrap();
+    let await_answer = || client.recv(&mut [0; 512]).expect("a query has got no answer");
+
+    installation.install(&new_program());
+    let mut reload = reload_of(&mut cluster, "n1").spawn().unwrap();
+    // The node always has queries in hand, also at the moment when it stops.
+    (0..AT_ONCE).for_each(|_| _ = ask());
+    while reload.try_wait().unwrap().is_none() {
+        await_answer();
+        ask();
+    }
+    assert!(reload.wait().unwrap().success());
+    (0..AT_ONCE).for_each(|_| _ = await_answer());
+}
+
+#[tokio::test]
 async fn a_failed_handover_never_leaves_children_running_without_their_node() {
     let (installation, mut cluster) = Installation::with_cluster(1, 2).await;
     cluster.bring_up(&sleepers("name = 't'", &["a", "b", "c"])).await;

@@ -28,6 +28,8 @@ use super::sys::{self, ReturnPath};
 const AT_ONCE: u16 = 64;
 /// A TCP connection is closed if its next exchange takes longer than this.
 const EXCHANGE_LIMIT: Duration = Duration::from_secs(10);
+/// A node that stops has this long to answer the UDP queries that it has read. It waits only a little longer for all its tasks.
+const LAST_ANSWERS_LIMIT: Duration = Duration::from_secs(1);
 
 /// The sockets of `--dns`.
 #[derive(Debug)]
@@ -106,18 +108,21 @@ impl DnsSockets {
             .ok()
             .map(|address| address.ip())
             .filter(|ip| !ip.is_unspecified());
-        if let Some(Err(error)) = stop
-            .run_until_cancelled(self.accept(Arc::new(ClusterZone::new(api, advertise, listens_on))))
-            .await
-        {
+        let zone = Arc::new(ClusterZone::new(api, advertise, listens_on));
+        let mut queries = JoinSet::new();
+        if let Some(Err(error)) = stop.run_until_cancelled(self.accept(zone, &mut queries)).await {
             tracing::error!(%error, "cannot answer DNS queries");
         }
+        // In a handover, the next program gets only the queries that still wait in the kernel.
+        _ = timeout(LAST_ANSWERS_LIMIT, async {
+            while queries.join_next().await.is_some() {}
+        })
+        .await;
     }
 
-    async fn accept(self, zone: Arc<ClusterZone>) -> io::Result<()> {
+    async fn accept(self, zone: Arc<ClusterZone>, queries: &mut JoinSet<Option<()>>) -> io::Result<()> {
         let udp = Arc::new(UdpSocket::from_std(self.udp)?);
         let tcp = TcpListener::from_std(self.tcp)?;
-        let mut queries = JoinSet::new();
         let mut connections = JoinSet::new();
         let mut query = vec![0; QUERY_BYTES.into()];
         loop {
