@@ -10,8 +10,6 @@ from ._message import Message, current
 DEFAULT_TIMEOUT = 30.0
 # The time for the node's answer and the handler's reaction. They get at most a fifth of what is left. `pando ask` has the same rule.
 REACTION = 0.5
-# An older node does not say its `handling_timeout`, so the default one is assumed.
-USUAL_HANDLING_TIMEOUT = 30.0
 
 
 def running_message() -> Message | None:
@@ -29,8 +27,8 @@ def refuse_own_key(running: Message, to: str, key: str | None) -> None:
 
 
 def default_timeout(running: Message) -> float:
-    if running._handling_timeout is None:
-        return USUAL_HANDLING_TIMEOUT - REACTION
+    if running._handling_timeout is None:  # The handler runs in a test.
+        return DEFAULT_TIMEOUT
     left = running._progress_at + running._handling_timeout - time.monotonic()
     # If the time is over and the worker still lives, an update has raised the limit.
     return min(left - min(REACTION, left / 5), DEFAULT_TIMEOUT) if left > 0 else DEFAULT_TIMEOUT

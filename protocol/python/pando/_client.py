@@ -325,8 +325,6 @@ class Client:
             raise Error("the client has credentials but no addresses: pass urls, or set PANDO_URLS")
         if address := os.environ.get("PANDO_NODE_SOCKET"):
             return NodeSocket(address, os.environ.get("PANDO_NODE_SECRET", ""))
-        if "PANDO_INCARNATION" in os.environ:
-            raise Error("the node of this child is too old to send for it: upgrade the node, or use pando.Client(urls, token=...)")
         raise Error("no cluster is known: set PANDO_URLS and PANDO_TOKEN, or use pando.Client(urls, token=...)")
 
     def _endpoints(self, urls: str | Sequence[str]) -> list[Endpoint]:

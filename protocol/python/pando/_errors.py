@@ -28,10 +28,6 @@ class Reject(Exception):
         super().__init__(reason)
 
 
-class Unencodable(Reject, TypeError, ValueError):
-    """A reply, state or follow-up cannot be encoded. Code that catches the errors of `json` also catches this one."""
-
-
 class Error(Exception):
     """A request to the cluster has failed, or a worker cannot talk to its node."""
 

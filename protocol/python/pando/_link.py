@@ -22,8 +22,7 @@ from ._signals import CHECK_INTERVAL, StopSignals
 MAX_LINE = 12 * (1 << 20) + (64 << 10)
 # A handler may report progress in a tight loop. At most one line for each message is written in this many seconds.
 PROGRESS_INTERVAL = 0.02
-TOO_OLD = "this node is too old for keys, state and follow-up messages, so nothing took effect: upgrade it"
-HUNG = "the handler hung: it made no progress for %s: raise mailbox.handling_timeout, or call message.progress()"
+HUNG = "the handler hung: it made no progress for %g s: raise mailbox.handling_timeout, or call message.progress()"
 
 
 class Link:
@@ -54,8 +53,6 @@ class Link:
             self._socket.close()
             raise Error(f"cannot connect to the node at {path}: {error}") from None
         self.is_stopping = False
-        # A node that knows state and follow-ups sets this variable. An older one would silently ignore those fields.
-        self._is_old = "PANDO_NODE_SOCKET" not in os.environ
         self._wake, self._cancel, self._concurrency = wake, cancel, concurrency
         # The node's prefetch bounds this queue. None wakes the threads that wait for it.
         self._inbox: queue.SimpleQueue[Fields | None] = queue.SimpleQueue()
@@ -108,22 +105,18 @@ class Link:
                     continue
                 del self._waiting[message.id]
                 self._running[message.id] = message
-            if (prefetch := line.get("prefetch", self._concurrency)) < self._concurrency:
+            if (prefetch := line["prefetch"]) < self._concurrency:
                 warn_once("prefetch", f"concurrency is {self._concurrency}, but only {prefetch} run at once: raise mailbox.prefetch")
-            if self._is_old or line.get("asked"):
+            if line.get("asked"):
                 self._asked.add(message.id)
             self._say({"type": "started", "id": message.id})
-            if not (self._is_old and "pando=key" in message.headers):
-                return message
-            self.failed(message, Retry(TOO_OLD))
+            return message
         self._inbox.put(None)  # This wakes the next thread that waits.
         return None
 
     def done(self, message: Message, result: object) -> None:
         """Settles a message whose handler has returned. If this raises an exception, pass it to `failed`."""
         effects = message._effects(result, message.id in self._asked)
-        if self._is_old and effects.keys() & {"state", "delete_state", "send"}:
-            raise Retry(TOO_OLD)
         line = to_line({"type": "done", "id": message.id, **effects})
         if len(line) > MAX_LINE:
             raise Reject(f"the result needs a line of {len(line)} bytes, and at most {MAX_LINE} are allowed")
@@ -154,7 +147,7 @@ class Link:
             text = "the message was cancelled"
             log(logging.INFO, "message %r was cancelled", message.id)
         else:
-            text = HUNG % (f"{message._handling_timeout:g} s" if message._handling_timeout else "too long")
+            text = HUNG % message._handling_timeout
             # Some lists show the last line of a traceback, which must name the hang and not the cancellation.
             hang = TimeoutError(text)
             hang.__cause__ = error
@@ -258,8 +251,6 @@ class Link:
             self._return(line["id"])
             if message := self._running.get(line["id"]):
                 message._is_withdrawn = True
-                if self._cancel:
-                    self._cancel(message)  # A node that does not know `reports_hangs` sends no `cancel`.
             self.flush()
         elif line["type"] == "cancel":
             if self._cancel and (message := self._running.get(line["id"])):

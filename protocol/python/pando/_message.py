@@ -24,7 +24,7 @@ from ._content import (
     put_bytes,
     refuse_unique_with_delay,
 )
-from ._errors import Reject, Unencodable
+from ._errors import Reject
 from ._json import KeyClash
 from ._log import summary, warn_once
 
@@ -198,4 +198,4 @@ def _encode(what: str, value: object) -> bytes:
         raise  # This only fails the attempt, so a corrected handler can still handle the message.
     except (TypeError, ValueError, RecursionError) as error:
         advice = "use only dicts, lists, valid strings, finite numbers, booleans and None"
-        raise Unencodable(f"{what} cannot be encoded ({summary(error)}): {advice}") from error
+        raise Reject(f"{what} cannot be encoded ({summary(error)}): {advice}") from error

@@ -24,7 +24,7 @@ class FollowUp(Content):
     headers: dict[str, str]
     delay: float
     expires: float | None
-    unique: bool = False
+    unique: bool
 
 
 @dataclass(frozen=True)
@@ -37,7 +37,7 @@ class Outcome:
     """The state that the next message of the key would get."""
     sent: list[FollowUp]
     """The follow-ups from `message.send`."""
-    sent_at_once: list[FollowUp] = field(default_factory=list, compare=False)
+    sent_at_once: list[FollowUp] = field(default_factory=list)
     """What the handler has passed to `pando.send`, `pando.ask` and their like."""
 
 

@@ -113,19 +113,24 @@ class Program:
 class Worker(Program, Peer):
     """Runs a program as a worker of the pool /t/own. `prelude` runs before its imports."""
 
-    def __init__(self, test: unittest.TestCase, program: str, is_old_node: bool = False, prelude: str = "", **variables: str) -> None:
+    def __init__(self, test: unittest.TestCase, program: str, prelude: str = "", **variables: str) -> None:
         folder = temporary_folder(test)
         listener, self.node_listener = listen(test, f"{folder}/socket"), listen(test, f"{folder}/node")
-        environment = {"PANDO_SOCKET": f"{folder}/socket", "PANDO_PATH": "/t/own/0"}
-        if not is_old_node:
-            environment["PANDO_NODE_SOCKET"] = f"{folder}/node"
+        environment = {"PANDO_SOCKET": f"{folder}/socket", "PANDO_NODE_SOCKET": f"{folder}/node", "PANDO_PATH": "/t/own/0"}
         source = f"{prelude}\nimport asyncio, os, signal, sys, threading, time, pando\n{textwrap.dedent(program)}"
         Program.__init__(self, test, source, {**environment, **variables})
         Peer.__init__(self, test, listener)
         self.ready = self.hear()
 
     def give(self, *ids: str, **fields: Any) -> None:
-        self.say(*({"type": "message", "id": id, "attempt": 1, "life": 1, "headers": {}, **fields} for id in ids))
+        line = {"type": "message", "attempt": 1, "life": 1, "headers": {}, "handling_timeout_ms": 30_000, "prefetch": 16, **fields}
+        self.say(*({**line, "id": id} for id in ids))
+
+    def cancel(self, id: str) -> None:
+        """Says what a node says if somebody cancels a started message."""
+        self.say({"type": "withdraw", "id": id})
+        if self.ready.keys() & {"cancels", "reports_hangs"}:
+            self.say({"type": "cancel", "id": id})
 
     def handle(self, **fields: Any) -> Any:
         """Gives it one message, and returns the result without its id."""

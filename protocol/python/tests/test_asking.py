@@ -35,7 +35,7 @@ class Blocking(unittest.TestCase):
                 self.assertEqual(worker.handle(payload=json.dumps({"to": to, "key": key}), key=own_key), {"type": "done"})
 
     def test_the_default_timeout_ends_before_the_handling_timeout(self) -> None:
-        for limit, spent, timeout in (None, 0, 29_500), (5000, 0, 4500), (1250, 0, 1000), (600_000, 0, 30_000), (600_000, 590, 9500):
+        for limit, spent, timeout in (30_000, 0, 29_500), (5000, 0, 4500), (1250, 0, 1000), (600_000, 0, 30_000), (600_000, 590, 9500):
             worker = self.worker(f"time.monotonic = lambda: {spent}", prelude="import time; time.monotonic = lambda: 0")
             node, ask = self.first_ask(worker, handling_timeout_ms=limit)
             self.assertEqual(ask["timeout_ms"], timeout)

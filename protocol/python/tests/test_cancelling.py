@@ -36,7 +36,7 @@ class Cancelling(unittest.TestCase):
         self.assertRegex(lines[0], "^the handler hung: ")
         self.assertRegex(lines[-1], "^TimeoutError: the handler hung: ")
         self.assertIn("It hangs here.", "".join(lines))
-        worker.say({"type": "withdraw", "id": "b"})
+        worker.cancel("b")
         self.assertEqual(worker.hear(), {"type": "failed", "id": "b", "error": "the message was cancelled"})
         self.assertEqual(worker.process.wait(SOON), 0)
 
@@ -101,5 +101,5 @@ class Cancelling(unittest.TestCase):
         worker = Worker(self, program)
         worker.give("a", prefetch=2)
         time.sleep(0.2)
-        worker.say({"type": "withdraw", "id": "a"})
+        worker.cancel("a")
         self.assertEqual(worker.next(2), ["started a", "failed a"])

@@ -67,7 +67,7 @@ class Threads(unittest.TestCase):
 
     def test_after_a_stop_a_cancel_ends_only_its_job_and_a_late_signal_ends_none(self) -> None:
         worker = self.stopping_worker()
-        worker.say({"type": "withdraw", "id": "a"})
+        worker.cancel("a")
         self.assertEqual(self.next_event(worker), self.after_a_cancel)
         worker.process.terminate()
         self.assertEqual(worker.next(5), ["progress b"] * 5)
@@ -89,11 +89,11 @@ class Tasks(Threads):
         self.assertEqual(worker.process.wait(SOON), 0)
 
     def test_the_thread_of_a_task_learns_of_a_cancel_and_of_a_hang(self) -> None:
-        for kind in "withdraw", "cancel":
+        for kinds in ["withdraw", "cancel"], ["cancel"]:
             worker = Worker(self, f"{JOBS}    pando.serve(in_a_thread)", PANDO_NODE_SOCKET=echo_node(self))
             worker.give("a")
             self.assertEqual(worker.next(2), ["started a", "progress a"])
-            worker.say({"type": kind, "id": "a"}, {"type": "stop"})
+            worker.say(*({"type": kind, "id": "a"} for kind in kinds), {"type": "stop"})
             self.assertEqual(worker.process.wait(SOON), 0)
             self.assertIn("the thread has ended with True", worker.output())
 

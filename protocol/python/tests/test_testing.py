@@ -33,7 +33,7 @@ class Testing(unittest.TestCase):
     def test_what_would_fail_in_a_cluster_raises(self) -> None:
         self.assertRaises(pando.Reject, pando.test_blocking, count, 5)
         self.assertRaises(pando.Reject, pando.test_blocking, count, "five", key="k")
-        self.assertRaises(TypeError, pando.test_blocking, lambda _: object())
+        self.assertRaises(pando.Reject, pando.test_blocking, lambda _: object())
         self.assertRaises(ValueError, pando.test_blocking, count, 5, state={"count": 1})
 
     def test_keys_that_clash_fail_and_what_is_not_json_is_rejected(self) -> None:

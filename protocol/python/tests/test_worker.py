@@ -21,8 +21,8 @@ EVALUATES = """
 class PlainHandler(unittest.TestCase):
     kind, concurrency = "def", 1
 
-    def worker(self, is_old_node: bool = False) -> Worker:
-        return Worker(self, EVALUATES.format(kind=self.kind, concurrency=self.concurrency), is_old_node)
+    def worker(self) -> Worker:
+        return Worker(self, EVALUATES.format(kind=self.kind, concurrency=self.concurrency))
 
     def test_the_result_is_the_reply_if_somebody_asked(self) -> None:
         worker = self.worker()
@@ -167,13 +167,6 @@ class PlainHandler(unittest.TestCase):
         worker.give("a", payload="print('last words'); os._exit(9)")
         self.assertEqual((worker.next(1), worker.hear()), (["started a"], None))
         self.assertIn("last words", worker.output())
-
-    def test_an_old_node_gets_no_effects_that_it_would_lose(self) -> None:
-        worker = self.worker(is_old_node=True)
-        self.assertEqual(worker.handle(payload="reply = 1"), {"type": "done", "reply": "1"})
-        for result in worker.handle(payload="message.send('/t/m')"), worker.handle(payload="pass", headers={"pando=key": "k"}):
-            self.assertEqual(list(result), ["type", "error"])
-            self.assertIn("too old", result["error"])
 
     def test_a_stop_finishes_started_messages_and_returns_the_others(self) -> None:
         worker, started = self.worker(), [str(number) for number in range(self.concurrency)]
