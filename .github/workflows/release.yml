@@ -21,15 +21,34 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 5
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: packaging/version "$GITHUB_REF_NAME"
 
   checks:
     needs: tag
     uses: ./.github/workflows/ci.yml
 
+  # Data that a release cannot open is lost to its users, so no file is built before this job has passed.
+  stored-data:
+    needs: tag
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    env:
+      PANDO_NO_SKIP: "1"
+    steps:
+      - uses: actions/checkout@v7
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      # The data names fixed ports, so the tests use private networks. Ubuntu allows those only to root.
+      - run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
+      - run: cargo build --locked
+      # Cargo also succeeds if the filter matches no test.
+      - name: Open the data of all earlier releases
+        run: |
+          cargo test --workspace --locked --test cli released:: | tee released.log
+          grep --quiet '^test result: ok\. [1-9]' released.log
+
   linux:
-    needs: checks
+    needs: [checks, stored-data]
     strategy:
       fail-fast: false
       matrix:
@@ -39,24 +58,24 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
       - run: packaging/release --tag "$GITHUB_REF_NAME"
         env:
           DEBEMAIL: ${{ vars.DEBEMAIL }}
       - run: packaging/try-release target/release-files archive wheel image packages
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: linux-${{ matrix.architecture }}
           path: target/release-files
           if-no-files-found: error
 
   macos:
-    needs: checks
+    needs: [checks, stored-data]
     runs-on: macos-15
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: cargo build --release --locked --package pando
       - run: target/release/pando --version
@@ -76,10 +95,11 @@ jobs:
           mkdir -p "target/$name/bin" target/release-files
           cp target/release/pando "target/$name/bin/"
           cp LICENSE-APACHE LICENSE-MIT "target/$name/"
+          packaging/notices --package pando >"target/$name/THIRD-PARTY-NOTICES"
           COPYFILE_DISABLE=1 tar -czf "target/release-files/$name.tar.gz" -C target "$name"
           cd target/release-files
           shasum -a 256 "$name.tar.gz" >SHA256SUMS
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: macos
           path: target/release-files
@@ -92,7 +112,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           path: parts
       # Both Linux runners have built the wheel. The last check fails unless they have built the same file.
