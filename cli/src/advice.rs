@@ -2,8 +2,7 @@
 
 use std::path::Path as FilePath;
 
-use pando_protocol::ids::Path;
-use pando_protocol::spec::{ChildSpec, Intensity, OnDisconnect, Pool, ProcessSpec, SupervisorSpec, TreeSpec, Work};
+use pando_protocol::spec::{OnDisconnect, Pool, ProcessSpec, Work};
 use pando_protocol::spec_file::SpecSources;
 
 use crate::command_files::named_files;
@@ -19,7 +18,7 @@ pub const SEND_PYTHON_PACKAGES: &str = "the nodes use their own Python and its p
 
 /// Points to `files` if a command names a file beside the spec that its child does not get.
 pub fn hint_at_unsent_files(sources: &SpecSources, folder: &FilePath) {
-    let children = sources.bundle.spec.children();
+    let children = sources.spec.children();
     let hints = children.iter().filter_map(|(path, child)| match &child.work {
         Work::Process(spec) | Work::Pool(Pool { process: spec, .. }) => Some((path, file_hint(sources, spec, folder)?)),
         Work::Supervisor(_) => None,
@@ -69,7 +68,7 @@ fn file_hint(sources: &SpecSources, spec: &ProcessSpec, folder: &FilePath) -> Op
 pub fn hint_at_staying(sources: &SpecSources) {
     hint_at_inherited_files(sources);
     let volumes = sources.declared_volumes();
-    for (path, child) in sources.bundle.spec.children() {
+    for (path, child) in sources.spec.children() {
         let (Work::Process(spec) | Work::Pool(Pool { process: spec, .. })) = &child.work else {
             continue;
         };
@@ -94,7 +93,7 @@ fn hint_at_inherited_files(sources: &SpecSources) {
     if heirs.len() < 2 {
         return;
     }
-    let children = sources.bundle.spec.children_with_files().into_iter();
+    let children = sources.spec.children_with_files().into_iter();
     let staying = children.filter(|(path, spec)| spec.place.stay && heirs.contains(path));
     for (path, _) in staying.take(MAX_FILE_HINTS) {
         stderr::eprint_message(format_args!(
@@ -102,51 +101,4 @@ fn hint_at_inherited_files(sources: &SpecSources) {
              restarts it: set files = [] for it, or move the key files to the children that need it"
         ));
     }
-}
-
-/// Each warning comes with the path that it is about, and is meant to be shown when that path is added. A spec that
-/// changes any budget gets none, because its author knows about budgets.
-pub fn on_default_budgets(spec: &TreeSpec) -> Vec<(Path, String)> {
-    let root = Path::root(&spec.name);
-    let mut pools = Vec::new();
-    if !spec.policies.when_spent.is_empty()
-        || !spec.policies.recover.is_empty()
-        || !has_only_defaults(&root, &spec.root, &mut pools)
-    {
-        return Vec::new();
-    }
-    let has_independent_children =
-        spec.root.children.len() > 1 && spec.root.children.iter().any(spends_budget) && !spec.root.strategy.is_group();
-    let of_root = has_independent_children.then_some((root, "all children stop until you restart the tree"));
-    let of_pools = pools
-        .into_iter()
-        .map(|pool| (pool, "its healthy children are restarted too"));
-    let warning = |(path, effect)| {
-        let text = format!(
-            "the children of {path} share the default restart budget: if one of them keeps crashing, {effect}. \
-             To keep only that child down, set when_spent = \"hold\" for {path}. With edition = 4, it also recovers by itself"
-        );
-        (path, text)
-    };
-    of_root.into_iter().chain(of_pools).map(warning).collect()
-}
-
-fn spends_budget(child: &ChildSpec) -> bool {
-    !matches!(&child.work, Work::Process(process) | Work::Pool(Pool { process, .. }) if process.job.is_some())
-}
-
-/// Also collects the pools without a mailbox. Workers are left out, because their messages wait during a restart.
-fn has_only_defaults(path: &Path, spec: &SupervisorSpec, pools: &mut Vec<Path>) -> bool {
-    spec.intensity == Intensity::default()
-        && spec.children.iter().all(|child| match &child.work {
-            Work::Process(process) => process.intensity.is_none(),
-            Work::Supervisor(below) => has_only_defaults(&path.child(&child.id), below, pools),
-            Work::Pool(pool) => {
-                pools.extend(
-                    (pool.count > 1 && pool.process.mailbox.is_none() && spends_budget(child))
-                        .then(|| path.child(&child.id)),
-                );
-                pool.intensity == Intensity::default()
-            }
-        })
 }

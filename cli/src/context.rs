@@ -142,8 +142,8 @@ pub struct Contexts {
 impl Contexts {
     /// Reads the file. A missing file counts as empty.
     pub fn read(file: &Path) -> Result<Self, Failure> {
-        let text = match fs::read_to_string(file) {
-            Ok(text) => text,
+        let bytes = match fs::read(file) {
+            Ok(bytes) => bytes,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
             Err(error) => {
                 let error =
@@ -151,7 +151,8 @@ impl Contexts {
                 return Err(Failure::usage(error));
             }
         };
-        serde_json::from_slice(input::without_bom(text.as_bytes())).map_err(|error| {
+        let parse = || anyhow::Ok(serde_json::from_str(&input::decode_text(&bytes)?)?);
+        parse().map_err(|error| {
             let file = file.display();
             Failure::usage(anyhow!(
                 "context file {file} is damaged ({error}): fix it or remove it; `pando dev` and `pando certs` write a \

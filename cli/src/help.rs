@@ -110,8 +110,7 @@ A spec file describes a tree of processes, its children. The path /shop/web name
 of the tree shop.";
 
 /// The spec in the help of `pando apply`.
-const SMALL_SPEC: &str = r#"  edition = 4
-  name = "shop"
+const SMALL_SPEC: &str = r#"  name = "shop"
 
   [[children]]
   id = "web"

@@ -25,7 +25,7 @@ pub fn warn(differences: &[Difference]) {
 
 /// The cluster does not know the volumes of images. This replaces its guesses with what the nodes find on their disks.
 pub async fn look_at_volumes(connection: &Connection, sources: &SpecSources, differences: &mut [Difference]) {
-    let children = BTreeMap::from_iter(sources.bundle.spec.children());
+    let children = BTreeMap::from_iter(sources.spec.children());
     let mut of_images = BTreeMap::new();
     let mut question_about = |left: &LeftData| {
         let child = children

@@ -13,8 +13,6 @@ use std::path::{Path as FilePath, PathBuf};
 
 use anyhow::anyhow;
 use clap::Args;
-use pando_protocol::added::{DEPLOYING, Feature, IMAGE_SIGNALS};
-use pando_protocol::codec;
 use pando_protocol::ids::TreeName;
 use pando_protocol::message::{Freshness, ViewAge};
 use pando_protocol::rejection::Rejection;
@@ -51,8 +49,6 @@ pub struct SpecInput {
 impl SpecInput {
     /// Reads the spec and prints its warnings.
     pub fn read(&self) -> Result<SpecSources, Failure> {
-        let mut options = ReadOptions::default();
-        options.name.clone_from(&self.name);
         let file = &self.path();
         if self.named_file().is_none() && matches!(file.try_exists(), Ok(false)) {
             return Err(Failure::usage(anyhow!(
@@ -73,11 +69,15 @@ impl SpecInput {
             )));
         }
         let uses_stdin = file == FilePath::new(STANDARD_INPUT);
-        options.variables = self.variables.read(uses_stdin).map_err(Failure::usage)?;
+        let options = ReadOptions {
+            name: self.name.clone(),
+            variables: self.variables.read(uses_stdin).map_err(Failure::usage)?,
+            folder: Some(PathBuf::new()),
+        };
         let read = if uses_stdin {
-            spec_file::read_sources_from("standard input", std::io::stdin(), FilePath::new(""), &options)
+            spec_file::read_text("standard input", std::io::stdin(), &options)
         } else {
-            spec_file::read_sources(file, &options)
+            spec_file::read_file(file, &options)
         };
         // Each line begins with the place of its mistake, which editors understand.
         let sources = read.map_err(|error| {
@@ -88,13 +88,7 @@ impl SpecInput {
         let of_files = sources
             .check_own_files()
             .map_err(|mistake| Failure::usage(anyhow!(sentences::warning(&mistake))))?;
-        for warning in sources
-            .bundle
-            .warnings()
-            .iter()
-            .chain(&of_files)
-            .map(sentences::warning)
-        {
+        for warning in sources.warnings().iter().chain(&of_files).map(sentences::warning) {
             stderr::eprint_message(format_args!("pando: warning: {warning}"));
         }
         Ok(sources)
@@ -134,51 +128,8 @@ pub fn tree_of_this_folder() -> Option<TreeName> {
     value.split(['"', '\'']).nth(1)?.parse().ok()
 }
 
-/// Says which key the nodes lack. An old node knows only the number of that key, and seems to blame this program.
-pub async fn explain_old_nodes(connection: &Connection, spec: &TreeSpec, failure: Failure) -> Failure {
-    if let Some(Rejection::BadRequest(_)) = failure.rejection()
-        && let Some(Feature { since, name }) = codec::newest_demand(spec)
-        && let Ok(false) = connection.has_rules(since, Freshness::Stale).await
-    {
-        return failure.with_notes(vec![format!(
-            "the nodes are too old for {name}, which the spec or its edition sets: upgrade them to release 0.{since}"
-        )]);
-    }
-    failure
-}
-
-/// Points to the newest edition if the file names none, and its retries end sooner because of that.
-pub fn hint_at_edition(sources: &SpecSources) {
-    if sources.has_old_defaults {
-        stderr::eprint_message(format_args!(
-            "pando: hint: add `edition = 4` at the top of the spec, so that retries outlast an outage; `edition = 1` \
-             keeps the old defaults"
-        ));
-    }
-}
-
-/// Leaves out empty folders and an explicit SIGTERM if the cluster cannot take them, so that such a spec still applies.
-pub async fn fit_to_rules(
-    connection: &Connection,
-    sources: &mut SpecSources,
-    freshness: Freshness,
-) -> Result<(), Failure> {
-    if sources.bundle.spec.stops_image_with_sigterm() && !connection.has_rules(IMAGE_SIGNALS.since, freshness).await? {
-        sources.bundle.spec.leave_out_explicit_sigterm();
-    }
-    if sources.has_empty_folders() && !connection.has_rules(DEPLOYING.since, freshness).await? {
-        sources.leave_out_empty_folders();
-        stderr::eprint_message(format_args!(
-            "pando: warning: empty folders are left out until all nodes are upgraded"
-        ));
-    }
-    Ok(())
-}
-
 /// Gives the pools of a spec the sizes that they have in the cluster. Returns the view that they come from, if no leader
 /// has confirmed it.
-///
-/// Fails if the cluster is too old to show its spec.
 pub async fn keep_sizes(
     connection: &Connection,
     spec: &mut TreeSpec,

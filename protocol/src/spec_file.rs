@@ -19,11 +19,12 @@ use bytes::Bytes;
 
 use crate::types::checksum::Checksum;
 use crate::types::ids::TreeName;
-use crate::types::input::{is_wide_text, without_bom};
+use crate::types::input::{NotText, decode_text};
 use crate::types::spec::TreeSpec;
 
 mod characters;
 pub(crate) mod cron;
+mod defaults;
 mod document;
 mod duration;
 mod foreign_keys;
@@ -60,33 +61,23 @@ pub use scan::Exclusion;
 #[cfg(feature = "json")]
 pub use schema::json_schemas;
 #[cfg(feature = "json")]
-pub use task::{read_task, read_task_sources, task_path};
+pub use task::{read_task, task_path};
 #[cfg(feature = "json")]
 pub use writing::{ChangedValue, changed_values, to_json, to_toml};
 
 /// The most bytes in a spec file. A larger file is refused before it is parsed.
 pub const MAX_FILE: u64 = 1 << 20;
 
-/// A spec with the content of the files that it names by their path.
-#[derive(Debug, Clone)]
-pub struct SpecBundle {
-    /// The spec.
-    pub spec: TreeSpec,
-    /// The voters must have these files before the spec is applied.
-    pub contents: BTreeMap<Checksum, Bytes>,
-}
-
 /// A spec with all local content that must be uploaded for it. Small files are held in memory. Large content, called
 /// packages, is read from the disk again during the upload.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct SpecSources {
-    /// The spec and its small files.
-    pub bundle: SpecBundle,
+    /// The spec.
+    pub spec: TreeSpec,
+    /// The small files. The voters must have them before the spec is applied.
+    pub contents: BTreeMap<Checksum, Bytes>,
     /// The large files, folders, archives and images of the spec.
     pub packages: Vec<LocalPackage>,
-    /// Whether the file has no key `edition`, and newer editions would change the retries of a mailbox or job.
-    pub has_old_defaults: bool,
     /// The processes and pools to which `network = "host"` applies. That is the default, so the spec does not store it.
     pub on_host_network: BTreeSet<crate::types::ids::Path>,
     /// The processes and pools that restart if the `files` of a supervisor change.
@@ -95,30 +86,20 @@ pub struct SpecSources {
     small_files_of_folders: BTreeSet<PathBuf>,
 }
 
-/// Options that let one spec file serve several environments.
+/// The inputs of a spec beside its text.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct ReadOptions {
     /// A name that replaces the tree's name in the file. Paths in the spec that point into this tree are renamed too.
     pub name: Option<TreeName>,
     /// Values for the variables that the file declares.
     pub variables: BTreeMap<String, String>,
-}
-
-/// The inputs of a spec beside its text.
-#[derive(Clone, Copy, Default)]
-struct Surroundings<'a> {
     /// The folder in which relative paths begin. Without one, nothing is read from the disk.
-    folder: Option<&'a Path>,
-    /// The tree name and the values of variables that the user chose. It is `None` for the functions that take no
-    /// options, such as [`read_bundle`]. Those functions return file content only in memory, so with `None` the spec
-    /// must not name large local files, archives or images.
-    options: Option<&'a ReadOptions>,
+    pub folder: Option<PathBuf>,
 }
 
 /// The format of a spec file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+enum Format {
     /// TOML 1.0.
     Toml,
     /// JSON of the same shape, without comments and trailing commas.
@@ -148,15 +129,13 @@ pub enum SpecFileError {
         /// The name of the file, as the caller gave it.
         file_name: String,
     },
-    /// The file is not UTF-8.
-    #[error("{file_name}:{line}:{column}: not UTF-8: save the file as UTF-8 text")]
-    NotUtf8 {
+    /// The file is not text.
+    #[error("{file_name}: {place}")]
+    NotText {
         /// The name of the file, as the caller gave it.
         file_name: String,
-        /// The line of the first bad byte, from 1.
-        line: usize,
-        /// The column of that byte, from 1, in characters.
-        column: usize,
+        /// The first bad byte.
+        place: NotText,
     },
     /// The spec has mistakes.
     #[error("{}", Listed(.file_name, .mistakes))]
@@ -180,7 +159,7 @@ impl SpecFileError {
 
 impl Format {
     /// The format for the extension `.toml` or `.json`, in upper or lower case. It is `None` for any other extension.
-    pub fn of(file: &Path) -> Option<Self> {
+    fn of(file: &Path) -> Option<Self> {
         match file.extension()?.to_str()?.to_ascii_lowercase().as_str() {
             "toml" => Some(Self::Toml),
             "json" => Some(Self::Json),
@@ -189,44 +168,11 @@ impl Format {
     }
 }
 
-/// Reads the spec of a tree from a file, whose extension says its format.
-pub fn read(path: &Path) -> Result<TreeSpec, SpecFileError> {
-    read_bundle(path).map(|bundle| bundle.spec)
-}
-
-/// Reads the spec of a tree from a file, together with the content of the small local files that the spec names.
-pub fn read_bundle(path: &Path) -> Result<SpecBundle, SpecFileError> {
-    read_file(path, None).map(|sources| sources.bundle)
-}
-
-/// Reads the spec of a tree from a file, together with all local content that must be uploaded for it. Unlike
-/// [`read_bundle`], this also accepts large files, archives and images.
+/// Reads the spec of a tree from a file, together with all local content that must be uploaded for it. Its relative
+/// paths begin in the folder of that file.
 ///
 /// This uses no network. Images from a registry still have to be [pulled](crate::package::Image::needs_pull).
-pub fn read_sources(path: &Path, options: &ReadOptions) -> Result<SpecSources, SpecFileError> {
-    read_file(path, Some(options))
-}
-
-/// Reads the spec of a tree from a stream, together with all local content that must be uploaded for it. Relative paths
-/// in the spec begin in `folder`.
-pub fn read_sources_from(
-    file_name: &str,
-    source: impl Read,
-    folder: &Path,
-    options: &ReadOptions,
-) -> Result<SpecSources, SpecFileError> {
-    read_stream(
-        file_name,
-        None,
-        source,
-        Surroundings {
-            folder: Some(folder),
-            options: Some(options),
-        },
-    )
-}
-
-fn read_file(path: &Path, options: Option<&ReadOptions>) -> Result<SpecSources, SpecFileError> {
+pub fn read_file(path: &Path, options: &ReadOptions) -> Result<SpecSources, SpecFileError> {
     let unreadable = |source| SpecFileError::Unreadable {
         file: path.to_owned(),
         source,
@@ -236,41 +182,18 @@ fn read_file(path: &Path, options: Option<&ReadOptions>) -> Result<SpecSources, 
     if !metadata.is_file() {
         return Err(SpecFileError::NotAFile(path.to_owned()));
     }
-    let format = Format::of(path).ok_or_else(|| SpecFileError::UnknownKind(path.to_owned()))?;
-    let around = Surroundings {
-        folder: path.parent(),
-        options,
+    Format::of(path).ok_or_else(|| SpecFileError::UnknownKind(path.to_owned()))?;
+    let options = ReadOptions {
+        folder: path.parent().map(Into::into),
+        ..options.clone()
     };
-    read_stream(
-        &path.display().to_string(),
-        Some(format),
-        File::open(path).map_err(unreadable)?,
-        around,
-    )
+    let file = File::open(path).map_err(unreadable)?;
+    read_text(&path.display().to_string(), file, &options)
 }
 
-/// Reads the spec of a tree from a stream. Without a `format`, the spec is JSON if it begins with a brace, else TOML.
-pub fn read_from(file_name: &str, format: Option<Format>, source: impl Read) -> Result<TreeSpec, SpecFileError> {
-    read_bundle_from(file_name, format, source, None).map(|bundle| bundle.spec)
-}
-
-/// Reads the spec of a tree from a stream, together with the content of the small local files that the spec names.
-/// Their relative paths begin in `folder`. Without a `folder`, no local file is read.
-pub fn read_bundle_from(
-    file_name: &str,
-    format: Option<Format>,
-    source: impl Read,
-    folder: Option<&Path>,
-) -> Result<SpecBundle, SpecFileError> {
-    read_stream(file_name, format, source, Surroundings { folder, options: None }).map(|sources| sources.bundle)
-}
-
-fn read_stream(
-    file_name: &str,
-    format: Option<Format>,
-    source: impl Read,
-    around: Surroundings<'_>,
-) -> Result<SpecSources, SpecFileError> {
+/// Reads the spec of a tree from a text. Error messages call it `file_name`, such as `standard input`. Unless the
+/// extension of that name says the format, the spec is JSON if it begins with a brace, and else TOML.
+pub fn read_text(file_name: &str, source: impl Read, options: &ReadOptions) -> Result<SpecSources, SpecFileError> {
     let mut bytes = Vec::new();
     let unreadable = |source| SpecFileError::Unreadable {
         file: file_name.into(),
@@ -281,11 +204,12 @@ fn read_stream(
             file_name: file_name.into(),
         });
     }
-    if is_wide_text(&bytes) {
-        return Err(not_utf8(file_name.into(), &[]));
-    }
-    let bytes = without_bom(&bytes);
-    let text = str::from_utf8(bytes).map_err(|error| not_utf8(file_name.into(), &bytes[..error.valid_up_to()]))?;
+    let text = decode_text(&bytes).map_err(|place| SpecFileError::NotText {
+        file_name: file_name.into(),
+        place,
+    })?;
+    // A multi-line string must have the same value whichever editor saved the file.
+    let text = &text.replace("\r\n", "\n");
     let first = text
         .lines()
         .map(str::trim)
@@ -295,35 +219,13 @@ fn read_stream(
     } else {
         Format::Toml
     };
-    parse_sources(file_name, format.unwrap_or(guess), text, around)
-}
-
-/// Reads the spec of a tree from a text. Error messages call the text `file_name`, such as `-` or `standard input`.
-pub fn parse(file_name: &str, format: Format, text: &str) -> Result<TreeSpec, SpecFileError> {
-    parse_sources(file_name, format, text, Surroundings::default()).map(|sources| sources.bundle.spec)
-}
-
-fn parse_sources(
-    file_name: &str,
-    format: Format,
-    text: &str,
-    around: Surroundings<'_>,
-) -> Result<SpecSources, SpecFileError> {
-    if text.len() as u64 > MAX_FILE {
-        return Err(SpecFileError::TooLarge {
-            file_name: file_name.into(),
-        });
-    }
-    // Remove a byte order mark and convert CRLF to LF, so that a multi-line string has the same value whichever editor
-    // saved the file. The lines and columns of mistakes are not affected.
-    let text = &text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-    let document = match format {
+    let document = match Format::of(file_name.as_ref()).unwrap_or(guess) {
         Format::Toml => toml::parse(text),
         Format::Json => json::parse(text),
     };
     let document = document.map_err(|findings| characters::explain(text, findings));
     document
-        .and_then(|document| walk::tree(text, document, around))
+        .and_then(|document| walk::tree(text, document, options))
         .map_err(|findings| SpecFileError::Mistakes {
             file_name: file_name.into(),
             mistakes: mistake::located(text, findings),
@@ -346,17 +248,6 @@ fn instead_of_file(path: &Path) -> &'static str {
         " but a folder: give the path of a spec file"
     } else {
         " but a pipe or device: give - as the name, and pass the spec on standard input"
-    }
-}
-
-fn not_utf8(file_name: String, before: &[u8]) -> SpecFileError {
-    let before = String::from_utf8_lossy(before);
-    let line = before.matches('\n').count() + 1;
-    let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-    SpecFileError::NotUtf8 {
-        file_name,
-        line,
-        column,
     }
 }
 

@@ -26,8 +26,6 @@ mod testing;
 mod typed;
 mod wire;
 
-use std::time::Duration;
-
 pub use client::{Progress, SOCKET_VARIABLE, Worker, WorkerError};
 pub use effects::parse_follow_ups;
 pub use extensions::{Cancellations, Extensions};
@@ -51,7 +49,5 @@ pub const MAX_LINE_TO_WORKER: usize = (MAX_PAYLOAD + MAX_STATE) * 6 + (256 << 10
 pub const NONSENSE_IN_A_ROW: u32 = 10;
 /// The most invalid lines that a worker may send in one run.
 pub const NONSENSE_IN_A_RUN: u32 = 100;
-/// The time limit from a worker's start until it reports `ready`, unless its spec has another readiness check.
-pub const READY_WITHIN: Duration = Duration::from_secs(10);
 /// The variable in which `pando work` gives its command the `handling_timeout`, in milliseconds.
 pub const TIMEOUT_VARIABLE: &str = "PANDO_HANDLING_TIMEOUT_MS";

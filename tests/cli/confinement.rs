@@ -28,12 +28,9 @@ fn can_run() -> bool {
     support.inspect_err(|why| needs::skip(why)).is_ok() && needs::programs(&[PYTHON, "setpriv"])
 }
 
-/// A tree `t` of edition 4 with these children.
+/// A tree `t` with these children.
 fn tree(children: &[&str]) -> String {
-    format!(
-        "edition = 4\nname = 't'\n[[children]]\n{}",
-        children.join("\n[[children]]\n")
-    )
+    format!("name = 't'\n[[children]]\n{}", children.join("\n[[children]]\n"))
 }
 
 fn apply(cluster: &Cluster, spec: &str, flags: &str) -> Ran {
@@ -113,7 +110,7 @@ async fn each_way_to_the_secrets_of_a_node_that_works_without_confinement_fails_
     cluster.all_up().await;
     let service = free_socket();
     let victim = format!(
-        "edition = 4\nname = 'victim'\n\
+        "name = 'victim'\n\
          [[children]]\nid = 'holder'\nports.main = 'auto'\nservice = {}\n\
          command = ['sh', '-c', 'echo x >private; echo x >$TMPDIR/private; echo up; exec sleep 999 7<private']\n\
          [[children]]\nid = 'worker'\nmailbox = {{}}\n\

@@ -111,7 +111,7 @@ async fn a_sent_env_file_is_private_and_each_kind_of_child_can_read_it() {
         spec_file(&cluster, "a.env", &format!("KEY={key}"));
         let children = kinds.map(|(id, keys)| format!("{{ id = '{id}', shutdown = '10ms', {keys}{of_child} }}"));
         let spec = format!(
-            "edition = 4\nname = 't'\nenv_file = 'a.env'\n{of_root}\nchildren = [{}]",
+            "name = 't'\nenv_file = 'a.env'\n{of_root}\nchildren = [{}]",
             children.join(", ")
         );
         spec_file(&cluster, "t.toml", &spec);
@@ -304,11 +304,10 @@ async fn containers_from_older_rules_run_as_before_and_only_new_archives_are_che
     refuses(&cluster, "cut short");
 
     // The pieces have arrived. Without the check, the tree is stored as an older build stored it.
-    let sources =
-        pando_protocol::spec_file::read_sources(&cluster.folder().join("t.toml"), &Default::default()).unwrap();
+    let sources = pando_protocol::spec_file::read_file(&cluster.folder().join("t.toml"), &Default::default()).unwrap();
     cluster
         .client_of("n1")
-        .change(Change::Apply(sources.bundle.spec), SOON)
+        .change(Change::Apply(sources.spec), SOON)
         .await
         .unwrap();
     cluster.whole("/t").await;

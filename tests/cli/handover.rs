@@ -464,9 +464,7 @@ async fn a_handover_ends_an_open_ask_and_an_attached_task_with_an_error() {
     );
     let asker = format!("id = 'asker'\nsends_to = ['/t/mail']\ncommand = ['python3', '-c', '''{ASKER}''']");
     cluster
-        .bring_up(&format!(
-            "edition = 2\nname = 't'\n[[children]]\n{mail}\n[[children]]\n{asker}"
-        ))
+        .bring_up(&format!("name = 't'\n[[children]]\n{mail}\n[[children]]\n{asker}"))
         .await;
     let waiting = async || cluster.done(&["mailbox", "ls", "/t/mail"]);
     wait_until("the open ask", SOON, waiting, |said| said.contains("in a delay")).await;

@@ -2,7 +2,7 @@
 
 use pando_tests::cluster::Cluster;
 
-use super::edition_2::{read, rows, start, until_count};
+use super::retries::{read, rows, start, until_count};
 use super::{pando, spec_file};
 
 /// The first attempt of "10" hangs until the file `go` exists, and "dead" always hangs. "slow" outlasts a hang.

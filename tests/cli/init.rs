@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pando_protocol::spec_file::{ReadOptions, SpecSources, read_sources_from};
+use pando_protocol::spec_file::{ReadOptions, SpecSources, read_text};
 use pando_tests::cluster::{Cluster, SOON, free_socket};
 use pando_tests::wait::wait_until;
 use pando_tests::{needs, programs};
@@ -77,7 +77,11 @@ impl Project {
     /// The spec with the files that it sends.
     fn sources(&self) -> SpecSources {
         let text = self.spec();
-        read_sources_from("pando.toml", text.as_bytes(), &self.path(""), &ReadOptions::default()).unwrap()
+        let options = ReadOptions {
+            folder: Some(self.path("")),
+            ..ReadOptions::default()
+        };
+        read_text("pando.toml", text.as_bytes(), &options).unwrap()
     }
 
     fn run(&self, words: &[&str]) -> Ran {
@@ -132,7 +136,7 @@ async fn a_procfile_becomes_a_service_without_private_files_that_survives_a_brok
         "{ran:?}"
     );
     let spec = project.spec();
-    assert!(spec.starts_with("edition = 4\n") && !spec.contains("retries"), "{spec}");
+    assert!(!spec.contains("edition") && !spec.contains("retries"), "{spec}");
     // The server answers with 404, which must pass this check too.
     let alive = "\nalive.http = \"/\"";
     assert!(spec.contains(alive), "{spec}");
@@ -318,14 +322,14 @@ fn a_child_that_is_added_to_the_spec_gets_nothing_of_the_project() {
     project.pando("init --env A=1").with_code(0);
     let database = "[[children]]\nid = 'db'\ncommand = ['db']\nplace.stay = true\n";
     project.write("pando.toml", &(project.spec() + database));
-    let spec = project.sources().bundle.spec;
+    let spec = project.sources().spec;
     let with_files = spec.children_with_files().into_iter().map(|(path, _)| path.to_string());
     assert_eq!(Vec::from_iter(with_files), ["/my-shop/web", "/my-shop/release"]);
     assert_eq!(project.pando("check").with_code(0).stderr, "");
 
     project.write("app.py", "");
     project.edit_spec("A = \"1\"", "A = '2'");
-    let changed = project.sources().bundle.spec;
+    let changed = project.sources().spec;
     assert_ne!(changed.root.children[0], spec.root.children[0]);
     assert_eq!(changed.root.children[2], spec.root.children[2]);
 }
@@ -346,7 +350,7 @@ fn a_staying_child_that_inherits_files_beside_others_gets_advice() {
         ),
     ] {
         let children = format!("{{ id = 'db', command = ['db'], place.stay = true{keys} }}, {other}");
-        let spec = format!("edition = 4\nname = 't'\nfiles = [{entry}]\nchildren = [{children}]");
+        let spec = format!("name = 't'\nfiles = [{entry}]\nchildren = [{children}]");
         project.write("pando.toml", &spec);
         let said = project.pando("check").with_code(0).stderr;
         let is_said = said.contains("/t/db stays") && said.contains("files = []");
@@ -382,7 +386,7 @@ fn the_sent_paths_that_git_ignores_are_named_and_offered_for_exclude() {
         assert!(ran.stderr.contains(named), "{ran:?}");
         let sends = |name: &str| {
             let sources = project.sources();
-            sources.may_send(sources.bundle.spec.children_with_files()[0].1, Path::new(name))
+            sources.may_send(sources.spec.children_with_files()[0].1, Path::new(name))
         };
         assert_eq!(private.map(sends), [true; 4]);
         project.edit_spec("# \"/", "\"/");
@@ -545,10 +549,7 @@ fn pando_check_warns_if_the_command_needs_a_local_file_that_the_spec_does_not_se
         ("command = ['python3', 'app.py']\nfiles = ['app.py']", ""),
         ("command = ['python3', 'app.py']\ncwd = '/srv'", ""),
     ] {
-        project.write(
-            "t.toml",
-            &format!("edition = 3\nname = 't'\n[[children]]\nid = 'a'\n{keys}"),
-        );
+        project.write("t.toml", &format!("name = 't'\n[[children]]\nid = 'a'\n{keys}"));
         let ran = project.pando("check t.toml").with_code(0);
         assert!(
             ran.stderr.contains(hint) && ran.stderr.is_empty() == hint.is_empty(),

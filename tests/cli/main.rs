@@ -3,8 +3,6 @@
 use pando_tests::commands::{Ran, TREE, apply_with_mailboxes, one_node, pando, spec_file};
 
 mod addresses;
-#[path = "../outside/auto_traits.rs"]
-mod auto_traits;
 mod backups;
 mod bank;
 mod confinement;
@@ -12,7 +10,6 @@ mod containers;
 mod contexts;
 mod dev;
 mod dns;
-mod edition_2;
 mod exec;
 mod exit_codes;
 mod failed_messages;
@@ -29,8 +26,6 @@ mod interruptions;
 mod jobs;
 mod keys;
 mod left_data;
-#[path = "../outside/literals.rs"]
-mod literals;
 mod node_flags;
 mod node_upgrade;
 mod on_demand;
@@ -40,6 +35,7 @@ mod policies;
 mod registry;
 mod released;
 mod results;
+mod retries;
 mod roles;
 mod service_clients;
 mod setup;

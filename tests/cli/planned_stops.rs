@@ -1,4 +1,4 @@
-//! Tests that real workers finish their messages before a planned stop, with the defaults of edition 4.
+//! Tests that real workers finish their messages before a planned stop, with the defaults.
 //!
 //! A message lasts until the test ends it. With `PANDO_LONG=1`, that is after two minutes.
 
@@ -11,9 +11,9 @@ use pando_tests::needs;
 use pando_tests::wait::{wait_until, wait_until_blocking};
 use rustix::process::Signal;
 
-use super::edition_2::{read, until_count};
 use super::handover::{Installation, new_program};
 use super::http::Curl;
+use super::retries::{read, until_count};
 use super::{apply_with_mailboxes, one_node, pando, spec_file};
 
 const PROGRAM: &str = r#"
@@ -37,7 +37,7 @@ fn write_spec(cluster: &Cluster, keys: &str) {
     // A confined child can make no file in the folder above the data of the nodes.
     std::fs::create_dir_all(folder.join("notes")).unwrap();
     spec_file(cluster, "program", PROGRAM);
-    let text = format!("edition = 4\nname = 't'\n[[children]]\n{child}\n{keys}");
+    let text = format!("name = 't'\n[[children]]\n{child}\n{keys}");
     spec_file(cluster, "t.toml", &text);
 }
 

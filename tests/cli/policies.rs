@@ -204,7 +204,7 @@ async fn clients_wait_for_their_database_and_a_broken_child_fails_alone() {
 }
 
 #[tokio::test]
-async fn a_pool_of_edition_3_is_one_problem_while_its_dependency_is_away_and_then_comes_back() {
+async fn a_pool_is_one_problem_while_its_dependency_is_away_and_then_comes_back() {
     let cluster = Cluster::with(Options {
         voters: 1,
         http: true,
@@ -213,8 +213,7 @@ async fn a_pool_of_edition_3_is_one_problem_while_its_dependency_is_away_and_the
     .await;
     let folder = cluster.folder();
     let text = format!(
-        r#"edition = 3
-        name = "t"
+        r#"        name = "t"
         recover = {{ cap = "1s", healthy_for = "2s" }}
         [[children]]
         id = "app"

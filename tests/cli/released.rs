@@ -1,4 +1,4 @@
-//! Tests that this build opens the stored data of each release, and runs the programs written for it.
+//! Tests that this build opens the stored data of each release, and runs a program that follows the manual.
 
 mod answers;
 mod archive;
@@ -11,22 +11,20 @@ mod old_branch;
 mod rows;
 mod second;
 mod sixth;
+mod spec_texts;
 mod stored;
 mod third;
-
-use std::process::Command;
 
 use pando_protocol::mail::Letters;
 use pando_supervision::mail::report::{Page, dead_letters, mailboxes};
 use pando_supervision::{RULES, report};
-use pando_tests::cluster::{Cluster, Options, SOON, path, repository};
-use pando_tests::wait::{wait_until, wait_until_blocking};
-use pando_tests::{namespace, needs};
+use pando_tests::cluster::{SOON, path};
+use pando_tests::namespace;
+use pando_tests::wait::wait_until_blocking;
 use serde_json::json;
 
 use self::archive::{shown, states_from, unpacked};
 use self::rows::assert_holds;
-use super::Ran;
 use super::dev::{Dev, run};
 
 #[tokio::test]
@@ -36,6 +34,7 @@ async fn the_log_and_snapshot_of_each_voter_of_release_0_2_give_the_recorded_sta
     for node in ["n1", "n2", "n3"] {
         let states = states_from(&folder, node, events.len() as u64).await;
         let state = &states[0];
+        spec_texts::assert_none_differs(state).await;
         let rows: Vec<_> = state.events.values().map(|event| report::event_row(event)).collect();
         assert_holds("events", &json!(rows), &json!(events));
         assert_holds(
@@ -97,109 +96,22 @@ fn a_cluster_of_release_0_2_starts_and_keeps_working() {
 }
 
 #[tokio::test]
-async fn the_rust_programs_written_for_releases_0_2_and_0_6_still_work() {
-    let cluster = node_with_current_rules().await;
-    for (program, tree, read) in [
-        (
-            env!("CARGO_BIN_EXE_outside-d9f8942"),
-            "first",
-            "event: supervisor_started",
-        ),
-        (env!("CARGO_BIN_EXE_outside-32b8368"), "second", "log of n1: got first"),
-    ] {
-        let ran = Command::new(program)
-            .arg(cluster.folder().join("admin"))
-            .arg(cluster.address("n1"))
-            .output();
-        let expected = format!("known: false\nreply: SECOND\n{read}\nno such path: /{tree}/none\n");
-        assert_eq!(Ran::of(&ran.unwrap()).with_code(0).stdout, expected);
-    }
-}
-
-#[tokio::test]
-async fn the_rust_program_written_for_release_0_7_still_works() {
-    assert_rust_program_passes(env!("CARGO_BIN_EXE_outside-941eb369")).await;
-}
-
-#[tokio::test]
-async fn the_rust_program_written_for_release_0_8_still_works() {
-    assert_rust_program_passes(env!("CARGO_BIN_EXE_outside-33ffd81e")).await;
-}
-
-#[tokio::test]
-async fn the_rust_program_written_for_release_0_9_still_works() {
-    assert_rust_program_passes(env!("CARGO_BIN_EXE_outside-0bbb8a21")).await;
-}
-
-#[tokio::test]
-async fn the_python_program_written_for_release_0_7_still_works() {
-    assert_python_program_passes("941eb369.py").await;
-}
-
-#[tokio::test]
-async fn the_python_program_written_for_release_0_8_still_works() {
-    assert_python_program_passes("33ffd81e.py").await;
-}
-
-#[tokio::test]
-async fn the_python_program_written_for_release_0_9_still_works() {
-    assert_python_program_passes("0bbb8a21.py").await;
-}
-
-async fn assert_rust_program_passes(file: &str) {
-    let cluster = node_with_current_rules().await;
-    let mut program = Command::new(file);
-    program.arg(cluster.folder().join("admin")).arg(cluster.address("n1"));
-    assert_eq!(
-        Ran::of(&program.output().unwrap()).with_code(0).stdout,
-        "every check has passed\n"
-    );
-}
-
-async fn assert_python_program_passes(file: &str) {
-    if !needs::programs(&["python3"]) {
-        return;
-    }
-    let mut cluster = node_with_current_rules().await;
-    let python = |role: &str| {
-        let mut command = Command::new("python3");
-        command
-            .arg("-B")
-            .arg(repository().join("tests/outside").join(file))
-            .arg(role);
-        command.env("PYTHONPATH", repository().join("protocol/python"));
-        command
+async fn the_rust_program_that_follows_the_manual_of_the_last_release_works() {
+    let cluster = super::one_node().await;
+    let child = |id: &str, part: &str, keys: &str| {
+        let program = env!("CARGO_BIN_EXE_outside-manual");
+        format!("[[children]]\nid = '{id}'\ncommand = [{program:?}, '{part}']\n{keys}\n")
     };
-    let spec = Ran::of(&python("spec").output().unwrap()).with_code(0).stdout;
-    super::spec_file(&cluster, "python.json", &spec);
-    cluster.done(&["apply", "python.json", "--wait"]);
-
-    let token = super::pando(&cluster, "token create outside --role producer")
-        .with_code(0)
-        .stdout;
-    let mut client = python("client");
-    client
-        .env("PANDO_URLS", format!("http://{}", cluster.node("n1").http().unwrap()))
-        .env("PANDO_TOKEN", token.trim());
-    assert_eq!(
-        Ran::of(&client.output().unwrap()).with_code(0).stdout,
-        "every check has passed\n"
+    let children = [
+        child("accounts", "account", "mailbox = {}"),
+        child("mail", "echo", "mailbox = {}"),
+        child("client", "client", "job = true"),
+    ];
+    super::spec_file(&cluster, "bank.toml", &format!("name = 'bank'\n{}", children.concat()));
+    cluster.done(&["apply", "bank.toml", "--wait"]);
+    assert!(
+        cluster
+            .done(&["logs", "bank/client"])
+            .contains("every check has passed")
     );
-}
-
-async fn node_with_current_rules() -> Cluster {
-    let cluster = Cluster::with(Options {
-        voters: 1,
-        http: true,
-        ..Options::default()
-    })
-    .await;
-    wait_until(
-        "the rules",
-        SOON,
-        async || cluster.status().await,
-        |row| row.rules == Some(RULES),
-    )
-    .await;
-    cluster
 }

@@ -31,7 +31,7 @@ pub fn start_workers(cluster: &Cluster) {
     };
     let workers = worker("kept", ", keep_results = '1h'") + &worker("plain", "");
     spec_file(cluster, "handler", HANDLER);
-    spec_file(cluster, "r.toml", &format!("edition = 3\nname = 'r'\n{workers}"));
+    spec_file(cluster, "r.toml", &format!("name = 'r'\n{workers}"));
     let apply = || pando(cluster, "apply r.toml --wait");
     wait_until_blocking("the workers", SOON, apply, |ran| ran.code == Some(0));
 }

@@ -11,7 +11,7 @@ use pando_supervision::{Command, RULES};
 use pando_tests::cluster::{Cluster, SOON, repository};
 use pando_tests::wait::wait_until_blocking;
 
-use super::edition_2::{read, until_count};
+use super::retries::{read, until_count};
 use super::{apply_with_mailboxes, one_node, pando, spec_file};
 
 /// A message `hold` lasts until the test makes the file `end`.
@@ -32,7 +32,7 @@ async fn start(cluster: &Cluster, keys: &str) {
     // A confined child can make no file in the folder above the data of the nodes.
     std::fs::create_dir_all(folder.join("notes")).unwrap();
     spec_file(cluster, "program", PROGRAM);
-    let text = format!("edition = 4\nname = 't'\n[[children]]\n{child}\nupdate.healthy_for = '100ms'\n{keys}");
+    let text = format!("name = 't'\n[[children]]\n{child}\nupdate.healthy_for = '100ms'\n{keys}");
     spec_file(cluster, "t.toml", &text);
     apply_with_mailboxes(cluster, "t.toml").await.with_code(0);
 }
@@ -115,7 +115,7 @@ fn a_sleeping_pool_is_a_problem_only_if_messages_wait_and_no_worker_can_wake() {
     for (has_message, is_full) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut world = World::under(RULES, &["n1"]);
         let pool = "count = 2\nmailbox = {}\nsleep = {}";
-        world.apply(&written("edition = 4\nname = 't'", &[("w", pool)]));
+        world.apply(&written("name = 't'", &[("w", pool)]));
         world.advance(Duration::from_secs(120));
         assert_eq!(world.row("/t/w").asleep(), 2);
         if is_full {

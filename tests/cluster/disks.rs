@@ -16,10 +16,10 @@ use std::time::Duration;
 use pando_protocol::client::{Client, ClientError};
 use pando_protocol::message::{Call, Change, Found, Freshness, Query, Reply};
 use pando_protocol::problem::Problem;
-use pando_protocol::spec_file::{self, Format};
 use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::disk::PAGE;
 use pando_tests::namespace;
+use pando_tests::rules::specs::spec_of;
 use pando_tests::wait::{wait_until, wait_until_blocking};
 
 /// Far more than a test writes.
@@ -734,7 +734,7 @@ fn spec(tree: &str, children: usize, bytes: usize, suffix: &str) -> String {
 }
 
 async fn apply(client: &Client, toml: &str, limit: Duration) -> Result<Reply, ClientError> {
-    let spec = spec_file::parse("test.toml", Format::Toml, toml).unwrap_or_else(|mistakes| panic!("{mistakes}"));
+    let spec = spec_of(toml);
     client.change(Change::Apply(spec), limit).await
 }
 

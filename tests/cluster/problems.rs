@@ -14,6 +14,9 @@ use pando_rules_harness::rules::specs::written;
 use pando_rules_harness::rules::world::World;
 use pando_supervision::{Command, EndProof, report};
 
+/// With this key of the root, each try of a recovery has a fresh budget.
+const FRESH_BUDGETS: &str = "recover = { base = '5s', cap = '1m', one_start = false }";
+
 struct Watched {
     world: World,
     memory: ProblemMemory,
@@ -155,11 +158,11 @@ fn a_restart_or_a_new_spec_ends_the_problem_of_a_failed_pool_and_its_dependents_
         |world| world.restart("/t/db"),
         |world| {
             let children = [("db", "count = 2\ncwd = 'new'"), ("web", "after = 'db'")];
-            world.apply(&written("edition = 3\nname = 't'", &children));
+            world.apply(&written("name = 't'", &children));
         },
     ];
     for repair in repairs {
-        let mut watched = Watched::with("edition = 3", &[("db", "count = 2"), ("web", "after = 'db'")]);
+        let mut watched = Watched::with(FRESH_BUDGETS, &[("db", "count = 2"), ("web", "after = 'db'")]);
         watched.world.crash_times("/t/web", 2);
         watched.world.crash_times("/t/db/0", 6);
         watched.world.crash_times("/t/db/1", 6);
@@ -178,7 +181,7 @@ fn an_outage_is_one_critical_problem_through_all_its_tries() {
         ("when_spent = 'escalate'", &pool),
     ] {
         let children = [("p", "count = 3"), ("db", ""), ("web", "after = 'db'")];
-        let mut watched = Watched::with(&format!("edition = 3\n{root}"), &children);
+        let mut watched = Watched::with(root, &children);
         let mut lists = Vec::new();
         for tenth in 0..2_400 {
             for child in crashing {
@@ -258,7 +261,7 @@ fn crashes_from_before_a_repair_do_not_count() {
             world.apply(&written(&format!("name = 't'\n{root}"), &[("a", "cwd = 'new'")]));
         },
     ];
-    for root in ["", "when_spent = 'hold'", "edition = 3"] {
+    for root in ["recover = 'never'\nwhen_spent = 'escalate'", "recover = 'never'", ""] {
         for repair in repairs {
             let mut watched = Watched::with(root, &[("a", "")]);
             watched.world.crash_times("/t/a", 6);
@@ -275,7 +278,7 @@ fn crashes_from_before_a_repair_do_not_count() {
 
 #[test]
 fn the_problem_of_a_failed_tree_ends_with_a_change_to_the_crashing_child_but_not_to_a_sibling() {
-    let root = "edition = 3\nwhen_spent = 'escalate'";
+    let root = "when_spent = 'escalate'";
     let spec = |a, b| written(&format!("name = 't'\n{root}"), &[("a", a), ("b", b)]);
     let mut watched = Watched::with(root, &[("a", ""), ("b", "")]);
     watched.world.crash_times("/t/a", 6);
@@ -357,7 +360,7 @@ const WEB: [&str; 2] = ["/t/web/0", "/t/web/1"];
 
 #[test]
 fn a_problem_quotes_the_newest_cause_and_says_if_its_subject_runs_again() {
-    for root in ["edition = 3", "edition = 3\nwhen_spent = 'escalate'", "edition = 4"] {
+    for root in [FRESH_BUDGETS, &format!("{FRESH_BUDGETS}\nwhen_spent = 'escalate'"), ""] {
         let mut watched = Watched::with(root, &[("web", "count = 2")]);
         watched.outage(&WEB, 30, "connection refused");
         watched.says("connection refused");
@@ -375,9 +378,9 @@ fn a_problem_quotes_the_newest_cause_and_says_if_its_subject_runs_again() {
 fn repeated_outages_of_a_dependency_are_listed_as_one_continuous_problem() {
     // The last one never spends a budget.
     for (root, keys, period) in [
-        ("edition = 3", "", 100),
-        ("edition = 4", "", 400),
-        ("edition = 4", "intensity = 'unlimited'", 100),
+        (FRESH_BUDGETS, "", 100),
+        ("", "", 400),
+        ("", "intensity = 'unlimited'", 100),
     ] {
         let mut watched = Watched::with(root, &[("web", &format!("count = 2\n{keys}"))]);
         let mut beginnings = Vec::new();
@@ -410,7 +413,7 @@ fn a_failure_after_a_manual_restart_or_half_an_hour_later_counts_as_a_new_proble
         |watched| _ = watched.after(1_800),
     ];
     for separate in separations {
-        let mut watched = Watched::with("edition = 3", &[("a", "")]);
+        let mut watched = Watched::with(FRESH_BUDGETS, &[("a", "")]);
         for _ in 0..2 {
             watched.world.crash_times("/t/a", 6);
             assert_eq!([watched.after(30), watched.after(50)], ["failed /t/a", ""]);
@@ -452,7 +455,7 @@ fn a_pool_without_a_ready_worker_is_critical() {
 
 #[test]
 fn a_worker_that_fails_beside_a_healthy_sibling_names_its_node() {
-    let mut watched = Watched::with("edition = 3", &[("web", "count = 2")]);
+    let mut watched = Watched::with(FRESH_BUDGETS, &[("web", "count = 2")]);
     watched.after(60);
     let [broken, good] = WEB.map(|worker| watched.world.node_of(worker).unwrap());
     watched.world.crash_times(WEB[0], 6);
@@ -495,9 +498,9 @@ fn a_child_that_keeps_exiting_with_0_is_not_called_failing() {
 fn a_halted_revert_suggests_applying_the_spec_again_instead_of_another_revert_and_that_works() {
     let spec = |cwd| {
         let keys = format!("count = 2\ncwd = '{cwd}'\nupdate.healthy_for = '1s'");
-        written("edition = 3\nname = 't'", &[("web", &keys)])
+        written("name = 't'", &[("web", &keys)])
     };
-    let mut watched = Watched::with("edition = 3", &[("web", "count = 2")]);
+    let mut watched = Watched::with(FRESH_BUDGETS, &[("web", "count = 2")]);
     for cwd in ["a", "b"] {
         watched.world.apply(&spec(cwd));
         watched.after(120);
@@ -530,7 +533,7 @@ fn a_halted_revert_suggests_applying_the_spec_again_instead_of_another_revert_an
 #[test]
 fn a_migration_that_is_tried_again_is_one_lasting_problem() {
     let mut watched = Watched::with(
-        "edition = 4",
+        "",
         &[("migrate", "job = true"), ("web", "count = 2\nafter = 'migrate'")],
     );
     let mut beginnings = Vec::new();
@@ -555,12 +558,9 @@ fn a_migration_that_is_tried_again_is_one_lasting_problem() {
 fn a_migration_that_fails_after_a_revert_is_a_warning_until_the_next_deploy() {
     let spec = |cwd| {
         let job = format!("job = true\ncwd = '{cwd}'");
-        written(
-            "edition = 4\nname = 't'",
-            &[("migrate", &job), ("web", "after = 'migrate'")],
-        )
+        written("name = 't'", &[("migrate", &job), ("web", "after = 'migrate'")])
     };
-    let mut watched = Watched::with("edition = 4", &[("web", "")]);
+    let mut watched = Watched::with("", &[("web", "")]);
     for cwd in ["a", "b"] {
         watched.world.apply(&spec(cwd));
         watched.world.crash("/t/migrate", 0);
@@ -590,12 +590,10 @@ fn a_migration_that_fails_after_a_revert_is_a_warning_until_the_next_deploy() {
 #[test]
 fn a_halted_update_says_whether_it_goes_on_by_itself() {
     for (otherwise, goes_on) in [("", true), ("update.otherwise = 'halt'", false)] {
-        let mut watched = Watched::with("edition = 4", &[("web", "count = 2")]);
+        let mut watched = Watched::with("", &[("web", "count = 2")]);
         watched.after(120);
         let keys = format!("count = 2\ncwd = 'new'\n{otherwise}");
-        watched
-            .world
-            .apply(&written("edition = 4\nname = 't'", &[("web", &keys)]));
+        watched.world.apply(&written("name = 't'", &[("web", &keys)]));
         watched.outage(&WEB[..1], 10, "connection refused");
         let action = watched.list().remove(0).action;
         assert_eq!(action.contains("goes on by itself"), goes_on, "{action}");

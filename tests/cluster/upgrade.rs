@@ -11,10 +11,10 @@ use pando_protocol::cause::CauseClass;
 use pando_protocol::client::ClientError;
 use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec_file::{self, Format};
 use pando_protocol::view::{NodeRow, NodeState, TreeRow, VoterRow};
 use pando_tests::cluster::{Cluster, Options, PATIENT_LEASE, SOON, path, sleepers};
 use pando_tests::programs;
+use pando_tests::rules::specs::spec_of;
 use pando_tests::wait::wait_until;
 
 /// One group that stays together, and one that spans nodes.
@@ -154,7 +154,7 @@ id = "pool"
 count = 2
 command = ["sleep", "1000"]
 "#;
-    let spec = spec_file::parse("newer.toml", Format::Toml, NEWER).unwrap_or_else(|mistakes| panic!("{mistakes}"));
+    let spec = spec_of(NEWER);
     match cluster.change(Change::Apply(spec)).await {
         Ok(_) => Ok(()),
         Err(ClientError::Refused(Rejection::RulesTooOld { needed: 2, current, .. })) => Err(current),

@@ -16,8 +16,8 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::mail::{Leftover, NewMessage};
 use pando_protocol::message::{Call, Change, Found, Freshness, MemberChange, Query, Reply};
 use pando_protocol::on_demand::OnDemandChange;
-use pando_protocol::spec_file::{self, Format};
 use pando_supervision::{Cluster, backup};
+use pando_tests::rules::stored::stored_spec;
 use quinn::Endpoint;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -122,7 +122,7 @@ impl Clients {
     }
 
     pub fn apply(&mut self, text: &str) {
-        let spec = spec_file::parse("spec.toml", Format::Toml, text).unwrap_or_else(|wrong| panic!("{wrong}"));
+        let spec = stored_spec(text);
         self.act(|client| insist(client, Change::Apply(spec)));
     }
 
@@ -230,7 +230,7 @@ impl Clients {
             "{}\nupdate = {{ healthy_for = '100ms', extra = {extra} }}\n{env}",
             specs(0, 1)[0]
         );
-        let spec = spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|wrong| panic!("{wrong}"));
+        let spec = stored_spec(&text);
         self.act(async move |client| {
             if client.change(Change::Apply(spec), CALL_LIMIT).await.is_ok() && version.is_none() {
                 _ = client
@@ -245,7 +245,7 @@ impl Clients {
         let base = Part::Reverts.spec(0).expect("it is a tree");
         let [first, second] = [1_000, 1_001].map(|grace| {
             let text = format!("{base}shutdown = '{}ms'", grace + version % 1_000);
-            spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|wrong| panic!("{wrong}"))
+            stored_spec(&text)
         });
         let revert = Change::Revert {
             tree: first.name.clone(),

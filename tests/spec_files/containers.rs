@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use pando_protocol::spec_file::{ReadOptions, read_sources};
+use pando_protocol::spec_file::{ReadOptions, read_file};
 
 use super::{CHILD, only_mistake, toml};
 
@@ -64,7 +64,7 @@ fn a_relative_env_file_is_compared_with_the_sent_files() {
     let check = |content: &str, keys: &str| {
         fs::write(folder.path().join(".env"), content).unwrap();
         fs::write(folder.path().join("t.toml"), format!("{CHILD}{keys}")).unwrap();
-        read_sources(&folder.path().join("t.toml"), &ReadOptions::default())
+        read_file(&folder.path().join("t.toml"), &ReadOptions::default())
             .unwrap()
             .check_own_files()
     };
@@ -95,7 +95,7 @@ fn a_relative_folder_that_seems_to_be_shared_gets_a_warning() {
         let children = format!("[{{ id = 'web', mounts = ['{web}'] }}, {{ id = 'worker', mounts = ['{worker}'] }}]");
         let text = format!("name = 't'\nimage = 'app:1'\nfiles = ['public']\nchildren = {children}");
         fs::write(folder.path().join("t.toml"), text).unwrap();
-        let sources = read_sources(&folder.path().join("t.toml"), &ReadOptions::default()).unwrap();
+        let sources = read_file(&folder.path().join("t.toml"), &ReadOptions::default()).unwrap();
         sources.check_own_files().unwrap()
     };
     assert!(

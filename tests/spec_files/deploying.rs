@@ -5,9 +5,9 @@ use std::os::unix::fs::symlink;
 
 use pando_protocol::files::MAX_SENT_FILE;
 use pando_protocol::spec::{Pool, ProcessSpec, TreeSpec, Work};
-use pando_protocol::spec_file::{self, Format, ReadOptions, SpecFileError, SpecSources};
+use pando_protocol::spec_file::{self, ReadOptions, SpecFileError, SpecSources};
 
-use super::{CHILD, fixture, only_mistake, toml};
+use super::{CHILD, fixture, only_mistake, parse, read_spec, toml};
 
 fn process(spec: &TreeSpec) -> &ProcessSpec {
     let of_child = |(_, child): (_, _)| match &(child as &pando_protocol::spec::ChildSpec).work {
@@ -19,7 +19,7 @@ fn process(spec: &TreeSpec) -> &ProcessSpec {
 
 fn read(folder: &tempfile::TempDir, text: &str, options: &ReadOptions) -> Result<SpecSources, SpecFileError> {
     fs::write(folder.path().join("shop.toml"), text).unwrap();
-    spec_file::read_sources(&folder.path().join("shop.toml"), options)
+    spec_file::read_file(&folder.path().join("shop.toml"), options)
 }
 
 #[test]
@@ -31,10 +31,7 @@ fn the_value_of_a_variable_stays_text_and_paths_follow_the_name_of_the_tree() {
     let text = format!(
         "variables = {{ v = {{ required = true }}, n = 3 }}\n{CHILD}{keys}\n[[children]]\nid = 'db'\ncommand = ['db']"
     );
-    let spec = read(&tempfile::tempdir().unwrap(), &text, &options)
-        .unwrap()
-        .bundle
-        .spec;
+    let spec = read(&tempfile::tempdir().unwrap(), &text, &options).unwrap().spec;
     assert_eq!(Vec::from_iter(process(&spec).env.values()), [value, "${var.v}"]);
     assert!(matches!(&spec.root.children[0].work, Work::Pool(Pool { count: 3, .. })));
     assert_eq!(
@@ -70,7 +67,7 @@ fn a_child_inherits_the_defaults_of_its_supervisor_and_its_own_keys_win() {
 fn a_written_spec_is_read_as_the_same_spec() {
     let sum = "sha256 = 'ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad'";
     let mut specs =
-        Vec::from(["shop-complete.toml", "shop-every-key.toml"].map(|name| spec_file::read(&fixture(name)).unwrap()));
+        Vec::from(["shop-complete.toml", "shop-every-key.toml"].map(|name| read_spec(&fixture(name)).unwrap()));
     for keys in [
         "env.A = \"a\\\"\\n'${var.x}\\u001b\"\nuser = 'app'\numask = '027'\nenv_file = ['/a', 'b']",
         "count = 2\nports.http = 'auto'\nservice = { port = 80, allow = ['10.0.0.0/8'] }\nupdate = { extra = 1, within = '1h' }",
@@ -89,12 +86,9 @@ fn a_written_spec_is_read_as_the_same_spec() {
         specs.push(toml(&format!("{CHILD}{keys}")).unwrap_or_else(|error| panic!("{keys}: {error}")));
     }
     for spec in specs {
-        for (format, text) in [
-            (Format::Toml, spec_file::to_toml(&spec)),
-            (Format::Json, spec_file::to_json(&spec).to_string()),
-        ] {
+        for text in [spec_file::to_toml(&spec), spec_file::to_json(&spec).to_string()] {
             assert_eq!(
-                spec_file::parse("shop", format, &text).unwrap_or_else(|error| panic!("{text}\n{error}")),
+                parse("shop", &text).unwrap_or_else(|error| panic!("{text}\n{error}")),
                 spec
             );
         }
@@ -136,20 +130,6 @@ fn a_change_to_one_file_of_a_large_folder_leaves_most_pieces_as_they_are() {
     fs::write(app.join("10.py"), "new").unwrap();
     let new = pieces().into_iter().filter(|piece| !before.contains(piece)).count();
     assert!(before.len() > 6 && (1..=2).contains(&new), "{new} of {}", before.len());
-}
-
-#[test]
-fn a_small_folder_can_be_sent_in_the_format_of_older_clusters_by_leaving_out_empty_folders() {
-    let (folder, text) = (tempfile::tempdir().unwrap(), format!("{CHILD}files = ['app']"));
-    fs::create_dir_all(folder.path().join("app/tmp/pids")).unwrap();
-    fs::write(folder.path().join("app/main.py"), "code").unwrap();
-    let mut sources = read(&folder, &text, &ReadOptions::default()).unwrap();
-    assert!(sources.has_empty_folders() && process(&sources.bundle.spec).packages.len() == 1);
-    sources.leave_out_empty_folders();
-    assert_eq!(
-        sources.bundle.spec,
-        spec_file::read(&folder.path().join("shop.toml")).unwrap()
-    );
 }
 
 #[test]

@@ -3,15 +3,15 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 
-use pando_protocol::files::{Checksum, MAX_SENT_FILE};
-use pando_protocol::spec_file::{self, SpecBundle, SpecFileError};
+use pando_protocol::files::Checksum;
+use pando_protocol::spec_file::{ReadOptions, SpecFileError, SpecSources, read_file};
 
 use super::{CHILD, fixture, only_mistake, toml};
 
 /// What `printf abc | sha256sum` prints.
 const ABC: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
 
-fn read(files: &str) -> Result<SpecBundle, SpecFileError> {
+fn read(files: &str) -> Result<SpecSources, SpecFileError> {
     let folder = tempfile::tempdir().unwrap();
     let at = |name| folder.path().join(name);
     for name in ["app/lib", "app/.git", "empty", "loop"] {
@@ -26,10 +26,6 @@ fn read(files: &str) -> Result<SpecBundle, SpecFileError> {
         fs::write(at(name), "abc").unwrap();
         fs::set_permissions(at(name), Permissions::from_mode(mode)).unwrap();
     }
-    fs::File::create(at("large"))
-        .unwrap()
-        .set_len(MAX_SENT_FILE as u64 + 1)
-        .unwrap();
     symlink(".", at("loop/again")).unwrap();
     symlink("gone", at("dangling")).unwrap();
     fs::write(
@@ -37,7 +33,7 @@ fn read(files: &str) -> Result<SpecBundle, SpecFileError> {
         format!("{CHILD}files = {}\n", files.replace("ABC", ABC)),
     )
     .unwrap();
-    spec_file::read_bundle(&at("shop.toml"))
+    read_file(&at("shop.toml"), &ReadOptions::default())
 }
 
 #[test]
@@ -72,13 +68,11 @@ fn files_and_folders_get_their_names_modes_and_checksums() {
 
 #[test]
 fn an_invalid_entry_in_files_is_refused_at_its_line_with_advice() {
-    let many = Vec::from_iter((0..257).map(|index| format!("{{ from = 'run.sh', to = '{index}' }}"))).join(",");
     for (files, expected) in [
         ("'run.sh'", "an array of paths"),
         ("['rum.sh']", "did you mean \"run.sh\"?"),
         ("['*.sh']", "name a whole folder"),
         ("['']", "names no file"),
-        ("['large']", "larger than 2 MiB"),
         ("['empty']", "has no files"),
         ("['dangling']", "is a link to \"gone\", which does not exist"),
         ("['loop']", "cannot read"),
@@ -94,7 +88,6 @@ fn an_invalid_entry_in_files_is_refused_at_its_line_with_advice() {
         ("['https://example.com/app']", "needs a checksum"),
         ("[{ from = 'ftp://example.com/app', sha256 = 'ABC' }]", "http or https"),
         ("['run.sh']\ncwd = '/srv'", "absolute cwd"),
-        (&format!("[{many}]"), "at most 256 files"),
     ] {
         let error = read(files).expect_err(files);
         assert!(
@@ -127,7 +120,7 @@ fn a_shell_script_that_starts_a_container_gets_a_warning() {
     ] {
         fs::write(folder.path().join(name), content).unwrap();
         fs::write(folder.path().join("shop.toml"), format!("{CHILD}files = ['{name}']\n")).unwrap();
-        let warnings = spec_file::read_bundle(&folder.path().join("shop.toml"))
+        let warnings = read_file(&folder.path().join("shop.toml"), &ReadOptions::default())
             .unwrap()
             .warnings();
         assert_eq!(

@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use pando_protocol::spec_file::{ReadOptions, SpecSources, read_sources_from, to_toml};
+use pando_protocol::spec_file::{SpecSources, to_toml};
 
-use super::{CHILD, only_mistake, toml};
+use super::{CHILD, only_mistake, read_in, toml};
 
 #[test]
 fn the_zone_of_the_nearest_supervisor_or_child_applies() {
@@ -51,8 +51,7 @@ fn an_env_whose_copies_do_not_fit_into_a_request_is_refused() {
 
 fn read(folder: &Path, keys: &str) -> SpecSources {
     let text = format!("name = 't'\n{keys}");
-    read_sources_from("t.toml", text.as_bytes(), folder, &ReadOptions::default())
-        .unwrap_or_else(|error| panic!("{error}"))
+    read_in(folder, &text)
 }
 
 #[test]
@@ -70,7 +69,7 @@ fn the_files_of_a_supervisor_are_packed_once_and_add_up() {
         read(folder.path(), &format!("{children}\n{files}"))
     };
     let sources = without("'.env', '/venv'");
-    let spec = &sources.bundle.spec;
+    let spec = &sources.spec;
     let sent = spec.children_with_files().into_iter().map(|(_, process)| {
         ["./app.py", ".env", "venv", "lib/venv", "link/venv"].map(|name| sources.may_send(process, Path::new(name)))
     });
@@ -84,21 +83,20 @@ fn the_files_of_a_supervisor_are_packed_once_and_add_up() {
 }
 
 #[test]
-fn since_edition_4_a_folder_with_keep_links_is_the_same_package_on_a_child_as_on_a_supervisor() {
+fn a_folder_with_keep_links_is_the_same_package_on_a_child_as_on_a_supervisor() {
     let folder = tempfile::tempdir().unwrap();
     let app = folder.path().join("app.py");
     fs::write(&app, "").unwrap();
-    let packages = |edition: u32, of_root: &str, of_child: &str| {
-        let keys = format!("edition = {edition}\n{of_root}\n[[children]]\nid = 'a'\ncommand = ['x']\n{of_child}");
-        let spec = read(folder.path(), &keys).bundle.spec;
+    let packages = |of_root: &str, of_child: &str| {
+        let keys = format!("{of_root}\n[[children]]\nid = 'a'\ncommand = ['x']\n{of_child}");
+        let spec = read(folder.path(), &keys).spec;
         spec.children_with_files()[0].1.packages.to_vec()
     };
     let files = "files = [{ from = '.', to = '.', keep_links = true }]";
     fs::set_permissions(&app, fs::Permissions::from_mode(0o644)).unwrap();
-    let shared = packages(4, files, "");
+    let shared = packages(files, "");
     fs::set_permissions(&app, fs::Permissions::from_mode(0o664)).unwrap();
-    assert_eq!(packages(4, "", files), shared);
-    assert_eq!(packages(3, "", files), []);
+    assert_eq!(packages("", files), shared);
 }
 
 #[test]
@@ -106,15 +104,13 @@ fn the_image_of_the_nearest_supervisor_or_child_applies() {
     let keys = "children = [{ id = 'a', args = ['-v'] }, { id = 'plain', image = false, command = ['x'], stop_group = false }, \
                 { id = 's', image = { pull = 'other' }, network = 'host', children = [{ id = 'b' }] }]\nimage = 'app:1'";
     let sources = read(Path::new("."), keys);
-    let spec = &sources.bundle.spec;
+    let spec = &sources.spec;
     let images = spec.images().into_values();
     let images = images.map(|image| (image.origin.as_ref().unwrap().name.as_str(), image.args.is_some()));
     assert_eq!(Vec::from_iter(images), [("app:1", true), ("other", false)]);
     assert_eq!(sources.on_host_network, ["/t/s/b".parse().unwrap()].into());
     assert_eq!(
-        read(Path::new("."), to_toml(spec).split_once('\n').unwrap().1)
-            .bundle
-            .spec,
+        read(Path::new("."), to_toml(spec).split_once('\n').unwrap().1).spec,
         *spec
     );
     assert_eq!(

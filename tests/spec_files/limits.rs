@@ -1,8 +1,8 @@
 //! Tests each documented limit of a spec: the last value that is allowed, and the first that is not.
 
-use pando_protocol::spec_file::{self, MAX_FILE};
+use pando_protocol::spec_file::MAX_FILE;
 
-use super::{CHILD, toml};
+use super::{CHILD, read_spec, toml};
 
 #[test]
 fn each_key_works_at_its_limit_and_is_refused_beyond_it() {
@@ -47,7 +47,7 @@ fn a_file_may_have_one_mebibyte() {
     let of_size = |bytes: u64| {
         let file = folder.path().join("shop.toml");
         std::fs::write(&file, CHILD.to_owned() + &"#".repeat(bytes as usize - CHILD.len())).unwrap();
-        spec_file::read(&file)
+        read_spec(&file)
     };
     assert!(of_size(MAX_FILE).is_ok());
     assert!(of_size(MAX_FILE + 1).is_err());

@@ -3,7 +3,7 @@
 use pando_protocol::spec::Signal;
 use pando_protocol::spec_file::{self, MAX_FILE};
 
-use super::{CHILD, only_mistake, toml};
+use super::{CHILD, only_mistake, read_spec, toml};
 
 #[test]
 fn crlf_line_ends_do_not_change_a_multiline_string_but_an_escaped_cr_is_kept() {
@@ -265,7 +265,10 @@ fn every_signal_has_its_name_and_no_other_signal_is_suggested() {
 
 #[test]
 fn a_stream_is_read_like_a_file() {
-    let read = |bytes: &[u8]| spec_file::read_from("-", None, bytes).map_err(|error| error.to_string());
+    let read = |bytes: &[u8]| {
+        let sources = spec_file::read_text("-", bytes, &Default::default());
+        sources.map(|sources| sources.spec).map_err(|error| error.to_string())
+    };
     let json = "\u{feff}{\"name\": \"shop\", \"children\": [{\"id\": \"web\", \"command\": [\"web\"]}]}";
     assert_eq!(read(json.as_bytes()), Ok(toml(CHILD).unwrap()));
     assert!(
@@ -274,8 +277,10 @@ fn a_stream_is_read_like_a_file() {
             .contains("comments are not allowed in JSON")
     );
     assert!(read(b"```toml\nname = 'a'\n```").unwrap_err().contains("code fence"));
-    assert!(read(b"\n# caf\xe9").unwrap_err().starts_with("-:2:6: not UTF-8"));
-    assert!(read(b"n\0a\0m\0e\0").unwrap_err().contains("save the file as UTF-8"));
+    assert!(read(b"\n# caf\xe9").unwrap_err().starts_with("-: line 2 is not UTF-8"));
+    assert!(read(b"n\0a\0m\0e\0").is_err());
+    let wide = Vec::from_iter(json.encode_utf16().flat_map(u16::to_le_bytes));
+    assert_eq!(read(&wide), Ok(toml(CHILD).unwrap()));
     assert!(
         read("é".repeat(MAX_FILE as usize).as_bytes())
             .unwrap_err()
@@ -287,7 +292,7 @@ fn a_stream_is_read_like_a_file() {
 fn a_file_extension_may_be_upper_case_and_an_unreadable_path_is_reported_before_its_extension() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("SHOP.TOML"), CHILD).unwrap();
-    let read = |name| spec_file::read(&folder.path().join(name)).map_err(|error| error.to_string());
+    let read = |name| read_spec(&folder.path().join(name)).map_err(|error| error.to_string());
     assert!(read("SHOP.TOML").is_ok());
     for (name, why) in [
         (".", "a folder"),

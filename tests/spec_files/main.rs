@@ -2,8 +2,8 @@
 
 mod checks_and_limits;
 mod containers;
+mod defaults;
 mod deploying;
-mod editions;
 mod files;
 mod inherited;
 mod jobs;
@@ -22,7 +22,7 @@ mod whole_file;
 use std::path::{Path, PathBuf};
 
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::{self, Format, Mistake, SpecFileError};
+use pando_protocol::spec_file::{Mistake, ReadOptions, SpecFileError, SpecSources, read_file, read_text};
 
 /// Lines 1 to 4: a tree of one process, to which the text adds.
 const CHILD: &str = "name = \"shop\"\n[[children]]\nid = \"web\"\ncommand = [\"web\"]\n";
@@ -32,7 +32,24 @@ fn fixture(name: &str) -> PathBuf {
 }
 
 fn toml(text: &str) -> Result<TreeSpec, SpecFileError> {
-    spec_file::parse("shop.toml", Format::Toml, text)
+    parse("shop.toml", text)
+}
+
+fn parse(file_name: &str, text: &str) -> Result<TreeSpec, SpecFileError> {
+    read_text(file_name, text.as_bytes(), &ReadOptions::default()).map(|sources| sources.spec)
+}
+
+fn read_spec(file: &Path) -> Result<TreeSpec, SpecFileError> {
+    read_file(file, &ReadOptions::default()).map(|sources| sources.spec)
+}
+
+/// Reads a valid spec whose relative paths begin in `folder`.
+fn read_in(folder: &Path, text: &str) -> SpecSources {
+    let options = ReadOptions {
+        folder: Some(folder.into()),
+        ..ReadOptions::default()
+    };
+    read_text("t.toml", text.as_bytes(), &options).unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// Every mistake as `line:column word: what`.

@@ -8,13 +8,12 @@ use pando_protocol::spec::{
     Attempts, AutoShutdown, Backoff, ChildSpec, Command, ExitAction, ExitMatch, ExitRule, Intensity, MailboxSpec,
     OnDisconnect, Place, Pool, ProcessSpec, Ready, Restart, Shutdown, Signal, Strategy, SupervisorSpec, TreeSpec, Work,
 };
-use pando_protocol::spec_file;
 
-use super::{CHILD, fixture, toml};
+use super::{CHILD, fixture, read_spec, toml};
 
 #[test]
 fn the_values_in_the_complete_example_spec_are_the_defaults() {
-    let tree = spec_file::read(&fixture("shop-complete.toml")).unwrap_or_else(|error| panic!("{error}"));
+    let tree = read_spec(&fixture("shop-complete.toml")).unwrap_or_else(|error| panic!("{error}"));
     let ids: Vec<&str> = tree.root.children.iter().map(|child| child.id.as_str()).collect();
     assert_eq!(ids, ["web", "ingest", "orders"]);
     // The page says that the values shown are the defaults, so a child that says nothing else is the same.
@@ -44,13 +43,13 @@ fn the_values_in_the_complete_example_spec_are_the_defaults() {
 
 #[test]
 fn every_key_of_a_toml_file_reaches_the_spec() {
-    let tree = spec_file::read(&fixture("shop-every-key.toml")).unwrap_or_else(|error| panic!("{error}"));
+    let tree = read_spec(&fixture("shop-every-key.toml")).unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(tree, every_key());
 }
 
 #[test]
 fn json_has_the_same_shape_as_toml() {
-    let tree = spec_file::read(&fixture("shop-every-key.json")).unwrap_or_else(|error| panic!("{error}"));
+    let tree = read_spec(&fixture("shop-every-key.json")).unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(tree, every_key());
 }
 

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 
 use pando_protocol::files::{Checksum, MAX_SENT_FILE};
-use pando_protocol::spec_file::{ReadOptions, SpecSources, read_sources_from};
+use pando_protocol::spec_file::SpecSources;
 use serde_json::{Value, json};
 
-use super::CHILD;
+use super::{CHILD, read_in};
 
 /// Writes a file of an OCI layout, and returns its descriptor. `path` is for `manifest.json`.
 fn blob(folder: &Path, content: &[u8]) -> Value {
@@ -46,20 +46,20 @@ fn save(folder: &Path, arguments: &str) -> SpecSources {
         .current_dir(folder);
     assert!(tar.status().unwrap().success());
     let text = format!("{CHILD}image = 'app.tar'");
-    read_sources_from("t.toml", text.as_bytes(), folder, &ReadOptions::default()).unwrap()
+    read_in(folder, &text)
 }
 
 #[test]
 fn the_uploaded_pieces_of_an_image_depend_only_on_its_layers_and_its_configuration() {
     let folder = tempfile::tempdir().unwrap();
     write_image(folder.path(), "first", &["amd64"]);
-    let first = save(folder.path(), "index.json blobs").bundle.spec;
+    let first = save(folder.path(), "index.json blobs").spec;
     for arguments in [
         "--mtime=@9 ./blobs ./index.json",
         "--format=pax manifest.json blobs",
         "-z blobs index.json",
     ] {
-        assert_eq!(save(folder.path(), arguments).bundle.spec, first, "{arguments}");
+        assert_eq!(save(folder.path(), arguments).spec, first, "{arguments}");
     }
     // If this changes, every container restarts at its next apply.
     let pieces = first.sent_files();
@@ -82,7 +82,7 @@ fn the_archive_keeps_the_platforms_that_only_the_index_lists() {
     let folder = tempfile::tempdir().unwrap();
     write_image(folder.path(), "top", &["amd64", "arm64"]);
     let sources = save(folder.path(), "manifest.json index.json blobs");
-    let (_, image) = sources.bundle.spec.images().pop_first().unwrap();
+    let (_, image) = sources.spec.images().pop_first().unwrap();
     assert_eq!(sources.volumes_of(image).unwrap(), ["/amd64", "/arm64"]);
 }
 
@@ -92,14 +92,14 @@ fn an_unchanged_image_file_keeps_the_pieces_that_an_older_client_has_uploaded() 
     write_image(folder.path(), "first", &["amd64"]);
     let mut same = save(folder.path(), "index.json blobs");
     let archive = fs::read(folder.path().join("app.tar")).unwrap();
-    let mut current = same.bundle.spec.clone();
+    let mut current = same.spec.clone();
     current.edit_images(|_, image| image.archive.pieces = archive.chunks(MAX_SENT_FILE).map(Checksum::of).collect());
     same.keep_verbatim_images(&current).unwrap();
-    assert_eq!((&same.bundle.spec, same.packages.len()), (&current, 1));
+    assert_eq!((&same.spec, same.packages.len()), (&current, 1));
 
     write_image(folder.path(), "second", &["amd64"]);
     let mut other = save(folder.path(), "index.json blobs");
-    let canonical = other.bundle.spec.clone();
+    let canonical = other.spec.clone();
     other.keep_verbatim_images(&current).unwrap();
-    assert_eq!((other.bundle.spec, other.packages.len()), (canonical, 1));
+    assert_eq!((other.spec, other.packages.len()), (canonical, 1));
 }

@@ -2,11 +2,10 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::Path;
 
-use pando_protocol::spec_file::{self, Format, ReadOptions, SpecSources, read_sources_from, to_toml};
+use pando_protocol::spec_file::to_toml;
 
-use super::{CHILD, only_mistake, toml};
+use super::{CHILD, only_mistake, parse, read_in, toml};
 
 #[test]
 fn a_mistake_shows_the_names_of_variables_and_masks_their_values() {
@@ -65,7 +64,7 @@ fn no_mistake_in_or_beside_a_secret_prints_it() {
         "\"env\":\n{\n\"PANDO_A\": \"hunter2\"}",
     ] {
         let text = format!(r#"{{"name": "t", "children": [{{"id": "a", "command": ["a"], {keys}}}]}}"#);
-        let printed = spec_file::parse("-", Format::Json, &text).expect_err(keys).to_string();
+        let printed = parse("t.json", &text).expect_err(keys).to_string();
         assert!(!printed.contains("hunter2"), "{printed}");
     }
 }
@@ -84,13 +83,8 @@ fn the_values_of_other_keys_are_not_masked() {
     }
 }
 
-fn read(folder: &Path, text: &str) -> SpecSources {
-    read_sources_from("t.toml", text.as_bytes(), folder, &ReadOptions::default())
-        .unwrap_or_else(|error| panic!("{error}"))
-}
-
 #[test]
-fn a_sent_env_file_is_private_from_edition_4_on_unless_its_entry_has_a_mode() {
+fn a_sent_env_file_is_private_unless_its_entry_has_a_mode() {
     let folder = tempfile::tempdir().unwrap();
     let local = folder.path().join("conf/a.env");
     fs::create_dir(folder.path().join("conf")).unwrap();
@@ -100,14 +94,11 @@ fn a_sent_env_file_is_private_from_edition_4_on_unless_its_entry_has_a_mode() {
         "{{ from = 'http://127.0.0.1/a.env', to = 'conf/', sha256 = '{}' }}",
         "a".repeat(64)
     );
-    let spec = |edition: u8, mode: u32, root: &str, child: &str| {
+    let spec = |mode: u32, root: &str, child: &str| {
         fs::set_permissions(&local, Permissions::from_mode(mode)).unwrap();
-        let spec = read(
-            folder.path(),
-            &format!("edition = {edition}\nconfine = false\n{root}\n{CHILD}{child}"),
-        );
-        let printed = to_toml(&spec.bundle.spec);
-        assert_eq!(toml(&printed).unwrap(), spec.bundle.spec);
+        let spec = read_in(folder.path(), &format!("{root}\n{CHILD}{child}"));
+        let printed = to_toml(&spec.spec);
+        assert_eq!(toml(&printed).unwrap(), spec.spec);
         printed[printed.find("files =").unwrap()..].to_owned()
     };
     let variables = "env_file = ['/etc/a.env', './conf/a.env']";
@@ -118,16 +109,15 @@ fn a_sent_env_file_is_private_from_edition_4_on_unless_its_entry_has_a_mode() {
     ] {
         let files = format!("files = [{entry}]");
         for (root, child) in [(&*files, variables), (variables, &files)] {
-            assert_eq!(spec(4, 0o644, root, child), spec(3, 0o600, root, child), "{root}");
-            assert_ne!(spec(3, 0o644, root, child), spec(3, 0o600, root, child), "{root}");
+            assert_eq!(spec(0o644, root, child), spec(0o600, root, child), "{root}");
         }
-        assert_eq!(spec(4, 0o644, &files, ""), spec(3, 0o644, &files, ""));
+        assert_ne!(spec(0o644, &files, ""), spec(0o600, &files, ""));
+        assert_eq!(spec(0o644, &files, variables), spec(0o600, &files, ""));
     }
+    assert!(!spec(0o644, variables, "files = [{ from = 'conf', mode = '640' }]").contains("mode = \"600\""));
     let files = "files = [{ from = 'conf', mode = '640' }]";
-    for (root, child) in [(files, variables), (variables, files)] {
-        assert_eq!(spec(4, 0o644, root, child), spec(3, 0o644, root, child));
-    }
-    assert!(spec(4, 0o644, variables, &format!("files = [{download}]")).contains("mode = \"600\""));
+    assert_eq!(spec(0o644, files, variables), spec(0o644, files, ""));
+    assert!(spec(0o644, variables, &format!("files = [{download}]")).contains("mode = \"600\""));
 }
 
 #[test]
@@ -146,7 +136,7 @@ fn a_file_counts_as_sent_with_its_folder_in_every_form_and_under_every_name() {
     ] {
         let files = format!("files = [{entry}]\n");
         for text in [format!("{files}{CHILD}"), format!("{CHILD}{files}")] {
-            let sources = read(&folder, &text);
+            let sources = read_in(&folder, &text);
             for file in [&folder.join("prod.vars"), &folder.join("link.vars"), &outside] {
                 assert_eq!(sources.sends_with_folder(file), is_sent, "{file:?} with {text}");
             }

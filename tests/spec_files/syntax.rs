@@ -1,9 +1,7 @@
 //! Tests syntax errors in TOML and JSON. Each names what was expected, what was found, and where.
 
-use pando_protocol::spec_file::{self, Format};
-
-use super::CHILD;
 use super::mistakes::case;
+use super::{CHILD, parse};
 
 #[test]
 fn syntax_errors_and_duplicate_keys_have_a_position() {
@@ -23,12 +21,7 @@ fn syntax_errors_and_duplicate_keys_have_a_position() {
         "duplicate key \"command\"",
         None,
     );
-    let json = |text: &str| {
-        spec_file::parse("shop.json", Format::Json, text)
-            .unwrap_err()
-            .mistakes()[0]
-            .clone()
-    };
+    let json = |text: &str| parse("shop.json", text).unwrap_err().mistakes()[0].clone();
     for (text, column, what) in [
         ("{\"name\": \"shop\",}", 16, "trailing commas are not allowed"),
         ("{\"name\": \"shop\" /* x */}", 17, "comments are not allowed"),
@@ -47,11 +40,7 @@ fn syntax_errors_and_duplicate_keys_have_a_position() {
 
 #[test]
 fn broken_syntax_says_what_was_expected_and_what_was_found() {
-    let first = |format, text: &str| {
-        spec_file::parse("-", format, text).unwrap_err().mistakes()[0]
-            .what
-            .clone()
-    };
+    let first = |name, text: &str| parse(name, text).unwrap_err().mistakes()[0].what.clone();
     for (text, expected, found) in [
         ("{\"name\": shop}", "a value", "found `shop`; put text in double quotes"),
         ("{\"name\": @}", "a value", "found `@`"),
@@ -77,13 +66,13 @@ fn broken_syntax_says_what_was_expected_and_what_was_found() {
         ("{\"a\": 1}}", "nothing more after the object", "found `}`"),
         ("{\"a\": 1", "expected }", "found the end of the file"),
     ] {
-        let what = first(Format::Json, text);
+        let what = first("t.json", text);
         assert!(
             what.contains("expected ") && what.contains(expected) && what.contains(found),
             "{text}: {what}"
         );
     }
-    let deep = first(Format::Json, &"[".repeat(600));
+    let deep = first("t.json", &"[".repeat(600));
     assert_eq!(deep, "nested too deep: expected at most 64 levels");
     for (text, expected, found) in [
         ("a = = 2", "a value", "found another `=`"),
@@ -110,7 +99,7 @@ fn broken_syntax_says_what_was_expected_and_what_was_found() {
         ("a = tru", "true or false", "found `tru`"),
         ("a = \"\u{1}\"", "visible characters", "found the control character"),
     ] {
-        let what = first(Format::Toml, text);
+        let what = first("t.toml", text);
         assert!(
             what.contains("expected ") && what.contains(expected) && what.contains(found),
             "{text}: {what}"
@@ -123,11 +112,11 @@ fn broken_syntax_says_what_was_expected_and_what_was_found() {
 fn a_byte_order_mark_is_skipped_and_takes_no_column() {
     let marked = |text: &str| format!("\u{feff}{text}");
     let json = "{\"name\": \"shop\", \"children\": [{\"id\": \"web\", \"command\": [\"web\"]}]}";
-    for (format, text) in [(Format::Json, json), (Format::Toml, CHILD)] {
-        let plain = spec_file::parse("-", format, text).unwrap();
-        assert_eq!(spec_file::parse("-", format, &marked(text)).unwrap(), plain);
+    for (name, text) in [("t.json", json), ("t.toml", CHILD)] {
+        let plain = parse(name, text).unwrap();
+        assert_eq!(parse(name, &marked(text)).unwrap(), plain);
         let broken = text.replacen("shop", "Shop", 1);
-        let mistake = |text: &str| spec_file::parse("-", format, text).unwrap_err().mistakes()[0].clone();
+        let mistake = |text: &str| parse(name, text).unwrap_err().mistakes()[0].clone();
         assert_eq!(mistake(&marked(&broken)), mistake(&broken));
         let (missing, start) = (
             marked(&text.replacen("name", "nome", 1)),
@@ -141,13 +130,13 @@ fn a_byte_order_mark_is_skipped_and_takes_no_column() {
 fn a_json_error_names_the_line_and_the_character_column_of_the_wrong_word() {
     let text =
         "{\"name\": \"shop\", \"children\": [\n  {\"id\": \"web\", \"command\": [\"ä\"], \"restrat\": \"permanent\"}]}";
-    let error = spec_file::parse("-", Format::Json, text).unwrap_err();
+    let error = parse("-", text).unwrap_err();
     assert_eq!(
         error.to_string(),
         "-:2:35: unknown key \"restrat\"; did you mean \"restart\"?\n\
          \u{20}   2 |   {\"id\": \"web\", \"command\": [\"ä\"], \"restrat\": \"permanent\"}]}\n\
          \u{20}     |                                   ^^^^^^^^^"
     );
-    let error = spec_file::parse("-", Format::Json, &text.replace("restrat", "zzzzzzz")).unwrap_err();
+    let error = parse("-", &text.replace("restrat", "zzzzzzz")).unwrap_err();
     assert!(error.to_string().contains("; expected one of id, command,"), "{error}");
 }

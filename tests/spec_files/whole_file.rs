@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use pando_protocol::spec_file::{self, Format, MAX_FILE, SpecFileError};
+use pando_protocol::spec_file::{MAX_FILE, SpecFileError};
 use pando_rules_harness::rules::is_long_run;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::{fixture, toml};
+use super::{fixture, parse, read_spec, toml};
 
 #[test]
 fn all_mistakes_come_at_once_and_none_follows_from_another() {
@@ -38,13 +38,13 @@ fn a_tree_may_be_sixteen_levels_deep_and_no_deeper() {
         });
         format!("{{\"name\": \"t\", \"children\": [\n{below}]}}")
     };
-    assert!(spec_file::parse("t.json", Format::Json, &tree(16)).is_ok());
-    let error = spec_file::parse("t.json", Format::Json, &tree(17)).unwrap_err();
+    assert!(parse("t.json", &tree(16)).is_ok());
+    let error = parse("t.json", &tree(17)).unwrap_err();
     let [mistake] = error.mistakes() else { panic!("{error}") };
     assert_eq!((mistake.line, mistake.word.as_str()), (17, "x"), "{error}");
     assert!(mistake.what.contains("17 levels deep: at most 16"), "{error}");
     for levels in [100, 10_000] {
-        let error = spec_file::parse("t.json", Format::Json, &tree(levels)).unwrap_err();
+        let error = parse("t.json", &tree(levels)).unwrap_err();
         assert!(!error.mistakes().is_empty(), "{levels} levels");
     }
     let headers: String = (1..=300)
@@ -62,8 +62,8 @@ fn ten_thousand_members_are_allowed_and_one_more_is_not() {
         format!("{{\"name\": \"t\", \"children\": [{}]}}", children.join(",\n"))
     };
     // The root is a member.
-    assert!(spec_file::parse("t.json", Format::Json, &tree(9_999)).is_ok());
-    let error = spec_file::parse("t.json", Format::Json, &tree(10_000)).unwrap_err();
+    assert!(parse("t.json", &tree(9_999)).is_ok());
+    let error = parse("t.json", &tree(10_000)).unwrap_err();
     let [mistake] = error.mistakes() else { panic!("{error}") };
     assert_eq!((mistake.line, mistake.column), (1, 27), "{error}");
     assert!(mistake.what.contains("10001 members in one tree"), "{error}");
@@ -77,7 +77,7 @@ fn a_file_of_the_wrong_kind_size_or_encoding_is_refused_before_it_is_parsed() {
         fs::write(&path, bytes).unwrap();
         path
     };
-    let refused = |path: &Path| spec_file::read(path).unwrap_err();
+    let refused = |path: &Path| read_spec(path).unwrap_err();
     assert!(matches!(
         refused(&file("shop.yaml", b"name: shop")),
         SpecFileError::UnknownKind(_)
@@ -102,7 +102,7 @@ fn a_file_of_the_wrong_kind_size_or_encoding_is_refused_before_it_is_parsed() {
     assert!(
         latin1
             .to_string()
-            .ends_with("latin1.toml:2:6: not UTF-8: save the file as UTF-8 text"),
+            .ends_with("latin1.toml: line 2 is not UTF-8: save the file as UTF-8 text"),
         "{latin1}"
     );
 }
@@ -112,7 +112,7 @@ fn the_number_of_reported_mistakes_is_bounded() {
     let bytes = usize::try_from(MAX_FILE).unwrap() / if is_long_run() { 1 } else { 16 };
     let children = "{\"id\":\"x\"},".repeat(bytes / 12);
     let text = format!("{{\"name\":\"t\",\"children\":[{children}3]}}");
-    let error = spec_file::parse("t.json", Format::Json, &text).unwrap_err();
+    let error = parse("t.json", &text).unwrap_err();
     assert_eq!(error.mistakes().len(), 500);
     let keys: String = (0..5_000).map(|n| format!("key{n} = 1\n")).collect();
     assert_eq!(toml(&keys).unwrap_err().mistakes().len(), 500);
@@ -131,10 +131,7 @@ fn no_damage_to_a_file_makes_its_reader_panic() {
         "\"", "'", "[", "]", "{", "}", ",", "=", ":", ".", "\n", "\\", "\\u12", "#", "//", "é", "\u{feff}", "-", "9",
         "e",
     ];
-    for (name, format) in [
-        ("shop-every-key.toml", Format::Toml),
-        ("shop-every-key.json", Format::Json),
-    ] {
+    for name in ["shop-every-key.toml", "shop-every-key.json"] {
         let text = fs::read_to_string(fixture(name)).unwrap();
         for _ in 0..if is_long_run() { 5_000 } else { 1_000 } {
             let mut damaged: Vec<char> = text.chars().collect();
@@ -145,7 +142,7 @@ fn no_damage_to_a_file_makes_its_reader_panic() {
                 damaged.splice(at..end, piece.chars());
             }
             let damaged: String = damaged.into_iter().collect();
-            if let Err(error) = spec_file::parse(name, format, &damaged) {
+            if let Err(error) = parse(name, &damaged) {
                 assert!(
                     !error.mistakes().is_empty() && !error.to_string().is_empty(),
                     "{damaged}"

@@ -1,5 +1,6 @@
 //! Tests restoring a backup into another cluster.
 
+use pando_rules_harness::rules::stored::stored;
 use std::time::Duration;
 
 use pando_protocol::backup::{BackupSummary, RestoreAction, RestoreStep, TreeStep};
@@ -107,10 +108,10 @@ pub fn restored(state: &Cluster) -> World {
 
 #[test]
 fn a_child_that_was_backed_up_while_it_waited_for_its_next_try_recovers_after_the_restore() {
-    use pando_rules_harness::rules::specs::{ms, written};
+    use pando_rules_harness::rules::specs::ms;
 
     let mut old = empty();
-    old.apply(&written("edition = 3\nname = 't'", &[("a", "")]));
+    old.apply(&stored("edition = 3\nname = 't'", &[("a", "")]));
     old.crash_times("/t/a", 6);
     let mut new = restored(&old.sim.cluster);
     new.advance(ms(40_000));

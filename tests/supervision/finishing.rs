@@ -8,7 +8,7 @@ use pando_protocol::mail::NewMessage;
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::{self, Format};
+use pando_rules_harness::rules::specs::spec_of;
 use pando_rules_harness::rules::specs::{path, written};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::{Command, RULES, Stamp, report};
@@ -21,12 +21,12 @@ const POOL: &str = "count = 2\nmailbox = {}";
 const WORKER: &str = "mailbox = {}";
 
 fn spec(children: &[(&str, &str)]) -> TreeSpec {
-    written("edition = 4\nname = 't'", children)
+    written("name = 't'", children)
 }
 
 /// A database, a pool of workers and a web server, in this order.
 fn site(root: &str) -> TreeSpec {
-    let root = format!("edition = 4\nname = 't'\n{root}");
+    let root = format!("name = 't'\n{root}");
     written(&root, &[("db", ""), ("w", POOL), ("web", "")])
 }
 
@@ -83,22 +83,16 @@ fn is_whole(world: &World) -> bool {
 }
 
 #[test]
-fn edition_4_gives_a_worker_ten_minutes_or_its_longer_handling_timeout() {
-    for (edition, keys, seconds) in [
-        (3, "", 0),
-        (3, "finish_within = '1m'", 60),
-        (3, "handling_timeout = '1h'", 0),
-        (4, "", 600),
-        (4, "handling_timeout = '599s'", 600),
-        (4, "handling_timeout = '601s'", 601),
-        (4, "handling_timeout = '1h'", 3_600),
-        (4, "handling_timeout = '1h', finish_within = '0s'", 0),
+fn by_default_a_worker_gets_ten_minutes_or_its_longer_handling_timeout() {
+    for (keys, seconds) in [
+        ("", 600),
+        ("finish_within = '1m'", 60),
+        ("handling_timeout = '599s'", 600),
+        ("handling_timeout = '601s'", 601),
+        ("handling_timeout = '1h'", 3_600),
+        ("handling_timeout = '1h', finish_within = '0s'", 0),
     ] {
-        let mailbox = format!("mailbox = {{ {keys} }}");
-        let mut world = running(&written(
-            &format!("edition = {edition}\nname = 't'"),
-            &[("w", &mailbox)],
-        ));
+        let mut world = running(&spec(&[("w", &format!("mailbox = {{ {keys} }}"))]));
         world.restart("/t/w");
         assert_eq!(
             finish_time(&world, "/t/w").unwrap_or_default().as_secs(),
@@ -217,7 +211,7 @@ fn a_prompt_stop_never_waits_and_ends_a_wait_that_is_under_way() {
 
 #[test]
 fn a_group_that_restarts_after_a_crash_does_not_wait() {
-    let root = "edition = 4\nname = 't'\nstrategy = 'one_for_all'";
+    let root = "name = 't'\nstrategy = 'one_for_all'";
     // A member without a mailbox ends the wait just by being down. Another worker does not.
     for (is_restarted, other) in [(false, ""), (true, ""), (true, WORKER)] {
         let mut world = running(&written(root, &[("w", POOL), ("other", other)]));
@@ -256,11 +250,11 @@ fn the_workers_of_a_restarted_supervisor_or_a_moving_group_finish_before_any_oth
 
 #[test]
 fn the_other_members_keep_their_order_after_a_nested_worker_has_finished() {
-    let text = "edition = 4\nname = 't'\n[[children]]\nid = 'back'\n\
+    let text = "name = 't'\n[[children]]\nid = 'back'\n\
                 [[children.children]]\nid = 'db'\ncommand = ['db']\n\
                 [[children.children]]\nid = 'w'\ncommand = ['w']\nmailbox = {}\n\
                 [[children]]\nid = 'web'\ncommand = ['web']";
-    let mut world = running(&spec_file::parse("spec.toml", Format::Toml, text).unwrap());
+    let mut world = running(&spec_of(text));
     world.restart("/t");
     world.exit("/t/back/w", ExitHow::Code(0), None);
     assert!(world.run("/t/back/w").is_none() && world.is_ready("/t/back/db"));
@@ -310,11 +304,11 @@ fn a_mailbox_that_serves_the_site_stops_after_one_with_a_long_message() {
 
 #[test]
 fn a_nested_group_stops_no_member_while_a_worker_of_the_outer_group_finishes() {
-    let text = "edition = 4\nname = 't'\nstrategy = 'one_for_all'\ncolocate = true\n\
+    let text = "name = 't'\nstrategy = 'one_for_all'\ncolocate = true\n\
                 [[children]]\nid = 'a'\nstrategy = 'one_for_all'\n\
                 [[children.children]]\nid = 'x'\ncommand = ['x']\n\
                 [[children]]\nid = 'w'\ncommand = ['w']\nmailbox = {}";
-    let mut world = running(&spec_file::parse("spec.toml", Format::Toml, text).unwrap());
+    let mut world = running(&spec_of(text));
     drain(&mut world, "/t/w");
     assert!(world.is_ready("/t/a/x"));
     finish(&mut world, "/t/w");
@@ -375,7 +369,7 @@ fn added_children_do_not_wait_for_the_surplus_workers_of_a_smaller_pool() {
 #[test]
 fn a_finishing_worker_keeps_no_dependent_and_no_later_member_of_its_group_down() {
     for (root, web) in [("", "after = 'w'"), ("strategy = 'rest_for_one'", "")] {
-        let root = format!("edition = 4\nname = 't'\n{root}");
+        let root = format!("name = 't'\n{root}");
         for (keys, worker) in [(WORKER, "/t/w"), ("count = 1\nmailbox = {}\nupdate = false", "/t/w/0")] {
             let mut world = running(&written(&root, &[("w", keys), ("web", web)]));
             world.restart("/t/w");

@@ -13,9 +13,9 @@ use pando_rules_harness::rules::specs::{budget, ms};
 use pando_supervision::{EventKind, report};
 
 mod attempts;
-mod edition_2;
 mod good_messages;
 mod handlers;
+mod long_retries;
 pub mod new_versions;
 pub mod node_losses;
 pub mod outages;

@@ -11,7 +11,6 @@ mod deletions;
 mod departures;
 mod dependencies;
 mod determinism;
-mod edition_4;
 mod endings;
 mod event_log;
 mod finishing;
@@ -27,6 +26,7 @@ mod jobs;
 mod keys;
 mod large_clusters;
 mod large_groups;
+mod resuming;
 mod sequence_count;
 // The tests need the leader's half of schedules. With its crate, each edit to the rules would compile half of the node.
 mod drained_nodes;

@@ -4,9 +4,10 @@ use pando_protocol::ids::Path;
 use pando_protocol::message::Change;
 use pando_protocol::on_demand::{ABANDON_AFTER, OnDemandChange};
 use pando_protocol::spec::{ExecTarget, TreeSpec, Work};
-use pando_protocol::spec_file::{self, Format};
+use pando_protocol::spec_file;
 use pando_protocol::view::State;
 use pando_rules_harness::rules::on_demand::{despawn, spawn};
+use pando_rules_harness::rules::specs::parse_spec;
 use pando_rules_harness::rules::specs::{ms, path, written};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::desired::{Assignment, assignment};
@@ -164,7 +165,7 @@ fn wrong_templates_are_refused() {
         ("max_children = 2\nmailbox = {}", "cannot have a mailbox"),
     ] {
         let text = format!("name = 't'\n[[children]]\nid = 's'\ncommand = ['x']\n{keys}");
-        let refusal = spec_file::parse("t.toml", Format::Toml, &text).unwrap_err().to_string();
+        let refusal = parse_spec(&text).unwrap_err().to_string();
         assert!(refusal.contains(why), "{refusal}");
     }
 }

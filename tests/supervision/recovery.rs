@@ -1,5 +1,6 @@
-//! Tests the key `recover`, mostly with the defaults of edition 3.
+//! Tests the key `recover`, mostly for stored trees whose tries have fresh budgets, as edition 3 gave them.
 
+use pando_rules_harness::rules::stored::stored;
 use std::time::Duration;
 
 use pando_protocol::cause::ExitHow;
@@ -21,7 +22,7 @@ const FRAGILE: &str = "when_spent = 'escalate'\nintensity.max_restarts = 0";
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn spec(root: &str, children: &[(&str, &str)]) -> TreeSpec {
-    written(&format!("edition = 3\nname = 't'\n{root}"), children)
+    stored(&format!("edition = 3\nname = 't'\n{root}"), children)
 }
 
 fn running(spec: &TreeSpec) -> World {
@@ -40,7 +41,7 @@ fn fail(world: &mut World, child: &str, crashes: usize) {
 }
 
 fn of_edition(edition: u8, root: &str, children: &[(&str, &str)]) -> World {
-    running(&written(&format!("edition = {edition}\nname = 't'\n{root}"), children))
+    running(&stored(&format!("edition = {edition}\nname = 't'\n{root}"), children))
 }
 
 /// Whether the child or a supervisor above it has failed.
@@ -304,21 +305,19 @@ fn update_false_replaces_a_pool_at_once_even_below_an_update() {
 }
 
 #[test]
-fn the_switch_to_edition_3_restarts_only_children_with_place_stay() {
-    let children = [
-        ("db", "place.stay = true"),
-        ("web", "count = 2\nready.notify = true"),
-        ("job", "job = true"),
-    ];
-    let mut world = running(&written("edition = 2\nname = 't'", &children));
+fn a_stored_tree_without_an_edition_takes_the_defaults_without_a_restart_of_a_child_that_writes_two_old_values() {
+    let database = "place.stay = true\nconfine = false";
+    let kept = format!("{database}\non_disconnect = 'stop'");
+    let children = [("db", &*kept), ("other", database), ("job", "job = true")];
+    let mut world = running(&stored("name = 't'", &children));
     world.crash("/t/job", 0);
-    let mut differences = world.apply(&spec("", &children));
+    let mut differences = world.apply(&written("name = 't'", &children));
     differences.retain(|one| one.what != DifferenceKind::Changed);
-    assert!(matches!(&differences[..], [only] if only.path == path("/t/db") && only.keys == ["on_disconnect"]));
+    assert!(matches!(&differences[..], [only] if only.path == path("/t/other") && only.keys == ["on_disconnect"]));
     world.advance(MINUTE);
     assert_eq!(
-        ["/t/db", "/t/web/0", "/t/job"].map(|child| starts(&world, child)),
-        [2, 1, 1]
+        ["/t/db", "/t/other", "/t/job"].map(|child| starts(&world, child)),
+        [1, 2, 1]
     );
 }
 

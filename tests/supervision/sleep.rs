@@ -8,8 +8,8 @@ use pando_protocol::message::{Change, DifferenceKind};
 use pando_protocol::schedule::SendTime;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::{self, Format};
 use pando_protocol::view::State;
+use pando_rules_harness::rules::specs::parse_spec;
 use pando_rules_harness::rules::specs::{ms, path, written};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::mail::Mailbox;
@@ -27,7 +27,7 @@ const SLEEP: &str = "mailbox = {}\nsleep = {}";
 type Trouble = fn(&mut World, &str);
 
 pub fn pool(keys: &str) -> TreeSpec {
-    written("edition = 4\nname = 't'", &[("w", &format!("count = 8\n{keys}"))])
+    written("name = 't'", &[("w", &format!("count = 8\n{keys}"))])
 }
 
 pub fn started(spec: &TreeSpec) -> World {
@@ -161,7 +161,7 @@ pub fn blocked(world: &World) -> Option<String> {
 }
 
 #[test]
-fn no_edition_lets_workers_sleep_by_default() {
+fn workers_do_not_sleep_by_default() {
     assert_eq!(awake(&rested("mailbox = {}")).len(), 8);
 }
 
@@ -218,7 +218,7 @@ fn a_message_wakes_the_first_worker_at_once() {
 
 #[test]
 fn a_message_wakes_a_single_worker_that_is_still_going_to_sleep() {
-    let mut world = started(&written("edition = 4\nname = 't'", &[("w", SLEEP)]));
+    let mut world = started(&written("name = 't'", &[("w", SLEEP)]));
     world.sim.now += 2 * MINUTE;
     world.command(Command::Tick);
     assert!(world.run(POOL).unwrap().stops_for_sleep() && is_whole(&world));
@@ -564,7 +564,7 @@ fn a_first_version_that_never_gets_ready_never_becomes_good() {
 #[test]
 fn another_sleeper_takes_over_a_trial_that_is_stopped_or_removed() {
     let keys = format!("count = 8\n{SLEEP}");
-    let spec = written("edition = 4\nname = 't'", &[("w", &keys), ("web", "after = 'w'")]);
+    let spec = written("name = 't'", &[("w", &keys), ("web", "after = 'w'")]);
     let mut world = World::under(RULES, &["n1"]);
     world.change(Change::Apply(spec)).unwrap();
     crash_for(&mut world, MINUTE, |_, _| true);
@@ -697,7 +697,7 @@ fn a_broken_update_halts_while_the_old_sleepers_still_handle_messages() {
 
 #[test]
 fn a_pool_that_an_update_adds_or_enlarges_wakes_only_one_worker() {
-    let root = "edition = 4\nname = 't'\nupdate = {}";
+    let root = "name = 't'\nupdate = {}";
     let keys = |count: u32, version: &str| format!("count = {count}\n{SLEEP}\nenv.VERSION = '{version}'");
     let mut world = started(&written(root, &[("a", "")]));
     for (count, version) in [(4, "one"), (8, "two")] {
@@ -733,7 +733,7 @@ fn a_change_of_sleep_restarts_nothing_and_its_removal_wakes_all() {
 #[test]
 fn a_sleeping_pool_is_ready_for_its_dependents_once_its_version_has_been_ready() {
     let keys = format!("count = 8\n{SLEEP}");
-    let spec = written("edition = 4\nname = 't'", &[("w", &keys), ("web", "after = 'w'")]);
+    let spec = written("name = 't'", &[("w", &keys), ("web", "after = 'w'")]);
     let mut world = World::under(RULES, &["n1"]);
     world.change(Change::Apply(spec)).unwrap();
     assert!(world.run("/t/web").unwrap().awaits_dependency());
@@ -744,17 +744,12 @@ fn a_sleeping_pool_is_ready_for_its_dependents_once_its_version_has_been_ready()
 
 #[test]
 fn a_sleeping_worker_that_another_tree_names_in_after_counts_like_its_pool() {
-    let pool = |place: &str| {
-        written(
-            "edition = 4\nname = 't'",
-            &[("w", &format!("count = 8\n{SLEEP}\n{place}"))],
-        )
-    };
+    let pool = |place: &str| written("name = 't'", &[("w", &format!("count = 8\n{SLEEP}\n{place}"))]);
     let mut world = World::under(RULES, &["n1"]);
     world
         .change(Change::Apply(pool("place.require = ['no=where']")))
         .unwrap();
-    let dependent = written("edition = 4\nname = 'u'", &[("web", "after = '/t/w/3'")]);
+    let dependent = written("name = 'u'", &[("web", "after = '/t/w/3'")]);
     world.change(Change::Apply(dependent)).unwrap();
     world.advance(2 * MINUTE);
     assert!(world.run("/u/web").unwrap().awaits_dependency(), "no worker has run");
@@ -864,7 +859,7 @@ fn sleep_is_refused_with_each_key_that_it_cannot_go_with() {
         ("strategy = 'rest_for_one'\ncolocate = false", SLEEP, "restart together"),
     ] {
         let text = format!("name = 't'\n{root}\n[[children]]\nid = 'w'\ncommand = ['true']\n{keys}");
-        let refusal = spec_file::parse("t.toml", Format::Toml, &text).unwrap_err().to_string();
+        let refusal = parse_spec(&text).unwrap_err().to_string();
         assert!(refusal.contains(why), "{keys}: {refusal}");
     }
     pool("mailbox = {}\nsleep = { after = '100ms', keep = 8 }");

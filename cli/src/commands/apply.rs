@@ -12,12 +12,10 @@ use crate::commands::job::NextTimes;
 use crate::connection::{Connection, Reading, no_leader, with};
 use crate::context::Target;
 use crate::exit::Failure;
-use crate::spec_input::{
-    PullFlag, SpecInput, explain_old_nodes, fit_to_rules, hint_at_edition, keep_sizes, warn_about_labels,
-};
+use crate::spec_input::{PullFlag, SpecInput, keep_sizes, warn_about_labels};
 use crate::values::LeftoverFlags;
 use crate::waiting::{WaitFlags, WaitProgress, described};
-use crate::{advice, confinement, differences, left_data, stderr, waiting};
+use crate::{advice, confinement, differences, left_data, waiting};
 
 /// Creates or updates a tree from a spec file: starts, stops, adds and removes children to match it
 #[derive(Debug, Args)]
@@ -59,10 +57,8 @@ impl ApplyCommand {
     /// Applies the file.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let mut sources = self.input.read()?;
-        hint_at_edition(&sources);
         advice::hint_at_unsent_files(&sources, self.input.folder());
         with(target, async |connection| {
-            fit_to_rules(connection, &mut sources, Freshness::Linearizable).await?;
             self.pull
                 .resolve_images(connection, &mut sources, Freshness::Linearizable)
                 .await?;
@@ -86,7 +82,7 @@ impl ApplyCommand {
 
     async fn apply(&self, connection: &Connection, sources: SpecSources) -> Result<(), Failure> {
         connection.send_files(&sources).await?;
-        let mut spec = sources.bundle.spec.clone();
+        let mut spec = sources.spec.clone();
         let wait = self.waiting.begin(connection);
         let mut read_sizes = async || match keep_sizes(connection, &mut spec, Freshness::Linearizable).await? {
             Some(view) => Err(no_leader(&view)),
@@ -101,30 +97,19 @@ impl ApplyCommand {
                 .map_err(|why| why.context("the spec was not applied"))?;
         }
         let root = Path::root(&spec.name);
-        let advice = advice::on_default_budgets(&spec);
         let next_times = NextTimes::of(&spec);
         let change = Change::apply(spec.clone(), self.leaving.leftover());
-        let mut changed = match wait.change(change).await {
-            Ok(changed) => changed,
-            Err(failure) => return Err(explain_old_nodes(connection, &spec, failure).await),
-        };
+        let mut changed = wait.change(change).await?;
         left_data::look_at_volumes(connection, &sources, &mut changed.differences).await;
         let same = format!("{root} already matches the spec: nothing was changed");
         differences::show(&changed.differences, &same)?;
         next_times.show(connection).await?;
         warn_about_labels(connection, &spec).await;
         confinement::warn(connection, &spec, &changed.differences).await;
-        let is_new = |path: &Path| {
-            changed
-                .differences
-                .iter()
-                .any(|one| one.path == *path && one.what == DifferenceKind::Added)
-        };
-        for (_, text) in advice.iter().filter(|(path, _)| is_new(path)).take(2) {
-            stderr::eprint_message(format_args!("pando: warning: {text}"));
-        }
+        let mut differences = changed.differences.iter();
+        let is_new = differences.any(|one| one.path == root && one.what == DifferenceKind::Added);
         // A new tree has no update that would watch its processes.
-        let healthy_for = if is_new(&root) {
+        let healthy_for = if is_new {
             spec.longest_healthy_for()
         } else {
             Duration::ZERO

@@ -4,8 +4,8 @@ use clap::Args;
 use pando_protocol::ids::Path;
 
 use crate::exit::Failure;
-use crate::spec_input::{SpecInput, check_ports, hint_at_edition};
-use crate::{advice, human, output, stderr};
+use crate::spec_input::{SpecInput, check_ports};
+use crate::{advice, human, output};
 
 /// Checks a spec file and the files that it names; needs no cluster
 ///
@@ -21,13 +21,9 @@ impl CheckCommand {
     pub fn run(self) -> Result<(), Failure> {
         let sources = self.input.read()?;
         check_ports(&sources)?;
-        hint_at_edition(&sources);
         advice::hint_at_staying(&sources);
         advice::hint_at_unsent_files(&sources, self.input.folder());
-        let spec = sources.bundle.spec;
-        for (_, text) in advice::on_default_budgets(&spec).iter().take(2) {
-            stderr::eprint_message(format_args!("pando: warning: {text}"));
-        }
+        let spec = sources.spec;
         let members = human::count(spec.children().len() as u64, "member");
         output::emit(&format!(
             "the spec of {} is valid: it has {members}\n",

@@ -18,7 +18,7 @@ use crate::connection::{Connection, Reading, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::output::OutputFormat;
-use crate::spec_input::{PullFlag, SpecInput, explain_old_nodes, fit_to_rules, keep_sizes, warn_about_labels};
+use crate::spec_input::{PullFlag, SpecInput, keep_sizes, warn_about_labels};
 use crate::{confinement, differences, left_data, output};
 
 /// If the cluster needs longer to send the old files, the changed ones are not named.
@@ -51,7 +51,6 @@ impl DiffCommand {
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
         let mut sources = self.input.read()?;
         let differs = with(target, async |connection| {
-            fit_to_rules(connection, &mut sources, self.reading.freshness()).await?;
             self.pull
                 .resolve_images(connection, &mut sources, self.reading.freshness())
                 .await?;
@@ -73,16 +72,13 @@ pub async fn show_differences(
     shows_secrets: bool,
     reading: Reading,
 ) -> Result<bool, Failure> {
-    let mut spec = sources.bundle.spec.clone();
+    let mut spec = sources.spec.clone();
     let unconfirmed = if keeps_sizes {
         keep_sizes(connection, &mut spec, reading.freshness()).await?
     } else {
         None
     };
-    let mut read = match connection.diff(spec.clone(), reading.freshness()).await {
-        Ok(read) => read,
-        Err(failure) => return Err(explain_old_nodes(connection, &spec, failure).await),
-    };
+    let mut read = connection.diff(spec.clone(), reading.freshness()).await?;
     left_data::look_at_volumes(connection, sources, &mut read.value).await;
     let differs = !read.value.is_empty();
     match reading.output {
@@ -128,7 +124,7 @@ pub async fn show_differences(
 
 /// The lines about the changed values of each member.
 ///
-/// There are no values to show for a new tree, or if the cluster is too old to show its spec.
+/// There are no values to show for a new tree.
 async fn changed(
     connection: &Connection,
     mut new: TreeSpec,

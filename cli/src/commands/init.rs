@@ -211,9 +211,12 @@ fn add_project(draft: &mut Draft, folder: &Path) -> Result<()> {
 }
 
 fn ensure_valid(draft: &Draft) -> Result<()> {
-    let mut options = ReadOptions::default();
-    options.variables = draft.secrets.iter().map(|name| (name.clone(), String::new())).collect();
-    let Err(error) = spec_file::read_sources_from(FILE, draft.text().as_bytes(), Path::new(""), &options) else {
+    let options = ReadOptions {
+        name: None,
+        variables: draft.secrets.iter().map(|name| (name.clone(), String::new())).collect(),
+        folder: Some("".into()),
+    };
+    let Err(error) = spec_file::read_text(FILE, draft.text().as_bytes(), &options) else {
         return Ok(());
     };
     // A line number would not help, because the file does not exist.

@@ -14,9 +14,8 @@ use std::time::Duration;
 use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::TreeName;
-use pando_protocol::message::Freshness;
 use pando_protocol::on_demand::ABANDON_AFTER;
-use pando_protocol::spec_file::{SpecSources, read_task_sources};
+use pando_protocol::spec_file::{SpecSources, read_task};
 use ring::rand::{SystemRandom, generate};
 
 use self::ending::{CUT_SHORT, TaskEnding};
@@ -56,7 +55,7 @@ impl RunCommand {
         let sources = self
             .process
             .keys()
-            .and_then(|keys| read_task_sources(&name, keys, time, "".as_ref()));
+            .and_then(|keys| read_task(&name, keys, time, Some("".as_ref())));
         let sources = sources.map_err(|why| Failure::usage(anyhow!(why)))?;
         let code = with(target, async |connection| {
             self.attempts(connection, sources, time).await
@@ -67,18 +66,14 @@ impl RunCommand {
     }
 
     async fn attempts(&self, connection: &Connection, mut sources: SpecSources, time: Duration) -> Result<u8, Failure> {
-        crate::spec_input::fit_to_rules(connection, &mut sources, Freshness::Linearizable).await?;
         connection.send_files(&sources).await?;
         let mut interrupts = Interrupts::catch().map_err(Failure::failed)?;
         let most = self.retry.unwrap_or(0);
         let mut repeats = 1..=most;
         let mut input = TaskInput::new(!self.no_input);
         loop {
-            let task = Task::new(connection, sources.bundle.spec.name.clone(), time);
-            let why = match task
-                .run(sources.bundle.spec.clone(), &mut input, &mut interrupts)
-                .await?
-            {
+            let task = Task::new(connection, sources.spec.name.clone(), time);
+            let why = match task.run(sources.spec.clone(), &mut input, &mut interrupts).await? {
                 TaskEnding::Final { code, remark } => {
                     remark
                         .iter()
@@ -107,7 +102,7 @@ impl RunCommand {
                 return Ok(CUT_SHORT);
             }
             stderr::eprint_message(format_args!("pando: running the task again (retry {repeat} of {most})"));
-            sources.bundle.spec.name = new_name("run")?;
+            sources.spec.name = new_name("run")?;
             connection.send_files(&sources).await?;
         }
     }

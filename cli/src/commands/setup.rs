@@ -11,6 +11,7 @@ use pando_protocol::client::certs::{Authority, Issued};
 use pando_protocol::client::identity::{CA_FILE, Role};
 use pando_protocol::client::node_file::setting;
 use pando_protocol::ids::NodeName;
+use pando_protocol::input::decode_text;
 use pando_protocol::replace::FileReplacement;
 use pando_protocol::spec::Label;
 
@@ -219,15 +220,12 @@ impl SharedSettings {
 }
 
 fn read_shared(file: &Path) -> Result<Option<SharedSettings>, String> {
-    let text = match std::fs::read_to_string(file) {
+    let bytes = match std::fs::read(file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => read.map_err(|error| format!("{} cannot be read: {error}", file.display()))?,
     };
-    let settings: Vec<_> = text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .filter_map(setting)
-        .collect();
+    let text = decode_text(&bytes).map_err(|error| format!("{}: {error}", file.display()))?;
+    let settings: Vec<_> = text.lines().filter_map(setting).collect();
     let value = |wanted| {
         settings
             .iter()

@@ -54,8 +54,7 @@ impl Connection {
     /// Sends the files that the voters lack, and waits until the nodes have downloaded those with a URL.
     pub async fn send_files(&self, sources: &SpecSources) -> Result<(), Failure> {
         self.send_missing(sources).await?;
-        self.await_downloads(&sources.bundle.spec, &mut ProgressLine::new())
-            .await?;
+        self.await_downloads(&sources.spec, &mut ProgressLine::new()).await?;
         // If a voter has died meanwhile, a file may have lost its majority.
         for _ in 0..RESENDS {
             if self.send_missing(sources).await? == 0 {
@@ -66,8 +65,8 @@ impl Connection {
     }
 
     /// Returns the number of bytes that it has sent.
-    async fn send_missing(&self, SpecSources { bundle, packages, .. }: &SpecSources) -> Result<usize, Failure> {
-        let small = bundle.contents.iter().map(|(file, content)| (*file, content.len()));
+    async fn send_missing(&self, SpecSources { contents, packages, .. }: &SpecSources) -> Result<usize, Failure> {
+        let small = contents.iter().map(|(file, content)| (*file, content.len()));
         let sizes: BTreeMap<Checksum, usize> = small
             .chain(packages.iter().flat_map(|one| one.pieces.iter().copied()))
             .collect();
@@ -85,7 +84,7 @@ impl Connection {
                 return Err(mismatched_answer());
             };
             transfer.total = missing.iter().filter_map(|file| sizes.get(file)).sum();
-            for (_, content) in bundle.contents.iter().filter(|(file, _)| missing.remove(file)) {
+            for (_, content) in contents.iter().filter(|(file, _)| missing.remove(file)) {
                 self.file_call(FileCall::Store(content.clone())).await?;
                 transfer.add(content.len());
             }

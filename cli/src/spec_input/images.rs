@@ -61,22 +61,22 @@ impl PullFlag {
         sources: &mut SpecSources,
         freshness: Freshness,
     ) -> Result<(), Failure> {
-        self.check_paths(&sources.bundle.spec)?;
-        if sources.bundle.spec.images().is_empty() {
+        self.check_paths(&sources.spec)?;
+        if sources.spec.images().is_empty() {
             return Ok(());
         }
         let mut kept = BTreeMap::new();
-        if let Some(current) = current_spec(connection, &sources.bundle.spec.name, freshness).await? {
+        if let Some(current) = current_spec(connection, &sources.spec.name, freshness).await? {
             sources
                 .keep_verbatim_images(&current)
                 .map_err(|why| Failure::failed(anyhow!(why)))?;
-            kept = kept_versions(&sources.bundle.spec, &current);
+            kept = kept_versions(&sources.spec, &current);
             kept.retain(|path, _| !self.covers(path));
-            self.name_kept_tags(&sources.bundle.spec, &kept);
+            self.name_kept_tags(&sources.spec, &kept);
         }
-        fill_in(&mut sources.bundle.spec, kept);
+        fill_in(&mut sources.spec, kept);
         let pulled = pull_missing(connection, sources).await?;
-        fill_in(&mut sources.bundle.spec, pulled);
+        fill_in(&mut sources.spec, pulled);
         warn_about_open_ports(sources);
         Ok(())
     }
@@ -183,7 +183,7 @@ fn kept_versions(spec: &TreeSpec, current: &TreeSpec) -> BTreeMap<Path, Version>
 }
 
 async fn pull_missing(connection: &Connection, sources: &mut SpecSources) -> Result<BTreeMap<Path, Version>, Failure> {
-    let missing = missing_names(&sources.bundle.spec);
+    let missing = missing_names(&sources.spec);
     let mut versions = BTreeMap::new();
     if missing.is_empty() {
         return Ok(versions);

@@ -13,7 +13,7 @@ use crate::stderr;
 
 /// Refuses the conflicts within one spec that a cluster would refuse, and warns about the open ports of containers.
 pub fn check_ports(sources: &SpecSources) -> Result<(), Failure> {
-    refuse_conflicts(&sources.bundle.spec).map_err(Failure::usage)?;
+    refuse_conflicts(&sources.spec).map_err(Failure::usage)?;
     warn_about_open_ports(sources);
     Ok(())
 }
@@ -21,7 +21,7 @@ pub fn check_ports(sources: &SpecSources) -> Result<(), Failure> {
 /// Most images listen on all addresses, because they expect a private network.
 pub fn warn_about_open_ports(sources: &SpecSources) {
     let exposed = sources.exposed_ports();
-    for (path, process, fixed) in fixed_ports(&sources.bundle.spec) {
+    for (path, process, fixed) in fixed_ports(&sources.spec) {
         if process.image.is_none() || sources.on_host_network.contains(&path) {
             continue;
         }

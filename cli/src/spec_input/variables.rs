@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
-use pando_protocol::input::without_bom;
+use pando_protocol::input::decode_text;
 use pando_protocol::on_demand::assignments;
 use pando_protocol::spec::MAX_COMMAND_BYTES;
 use pando_protocol::spec_file::SpecSources;
@@ -75,7 +75,7 @@ fn parse(source: impl Read) -> Result<VariableFile> {
         .read_to_end(&mut content)
         .context("cannot be read")?;
     // This is what a locked password manager or `echo "$UNSET"` delivers. The defaults must not replace the secrets then.
-    if String::from_utf8_lossy(without_bom(&content)).trim().is_empty() {
+    if decode_text(&content).is_ok_and(|text| text.trim().is_empty()) {
         bail!("it is empty: check the command that makes it, or leave the flag out");
     }
     VariableFile::parse(&content).map_err(|why| anyhow!(why))

@@ -8,11 +8,12 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use pando_protocol::client::identity::{CA_FILE, CERTIFICATE_FILE, Identity, IdentityFiles, KEY_FILE, PeerName};
 use pando_protocol::client::node_file::{MAX_NODE_FILE, NodeFile, setting};
 use pando_protocol::fixed_texts::reason_in_node_error;
+use pando_protocol::input::decode_text;
 use pando_protocol::replace::FileReplacement;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -114,8 +115,7 @@ fn read(file: &Path) -> Result<NodeFile> {
         bytes.len() as u64 <= MAX_NODE_FILE,
         "it is too large for a file of `pando setup`"
     );
-    let text = String::from_utf8(bytes).map_err(|_| anyhow!("it is not text in UTF-8: copy it again"))?;
-    NodeFile::parse(&text).map_err(anyhow::Error::msg)
+    NodeFile::parse(&decode_text(&bytes)?).map_err(anyhow::Error::msg)
 }
 
 fn read_if_there(file: &Path) -> Result<Option<String>> {

@@ -33,4 +33,5 @@ pub(crate) mod strategies;
 pub(crate) mod supervisors;
 mod tasks;
 mod turns;
+pub mod unset_keys;
 mod updates;

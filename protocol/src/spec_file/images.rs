@@ -52,7 +52,7 @@ impl SpecSources {
         let running = current.images();
         let mut verbatim = BTreeMap::new();
         let mut kept = BTreeMap::new();
-        for (at, image) in self.bundle.spec.images() {
+        for (at, image) in self.spec.images() {
             let Some((old, local)) = running.get(&at).zip(self.source_of(&image.archive)) else {
                 continue;
             };
@@ -69,13 +69,13 @@ impl SpecSources {
                 kept.insert(at, old.archive.pieces.clone());
             }
         }
-        self.bundle.spec.edit_images(|at, image| {
+        self.spec.edit_images(|at, image| {
             if let Some(pieces) = kept.remove(at) {
                 image.archive.pieces = pieces;
             }
         });
         self.packages.extend(verbatim.into_values());
-        let sent = self.bundle.spec.sent_files();
+        let sent = self.spec.sent_files();
         self.packages
             .retain(|package| package.pieces.iter().all(|(piece, _)| sent.contains(piece)));
         Ok(())
@@ -88,7 +88,7 @@ impl SpecSources {
             let names = known.entry(&local.pieces).or_insert_with(|| local.declared(key));
             Some((at, names.clone()?))
         };
-        self.bundle.spec.images().into_iter().filter_map(of_child).collect()
+        self.spec.images().into_iter().filter_map(of_child).collect()
     }
 }
 
@@ -141,19 +141,6 @@ impl TreeSpec {
                 edit(&at, image);
             }
         });
-    }
-
-    /// Whether a child replaces the stop signal of its image with SIGTERM.
-    pub fn stops_image_with_sigterm(&self) -> bool {
-        let children = self.children_with_files();
-        children
-            .iter()
-            .any(|(_, process)| process.image.as_ref().is_some_and(|image| image.stops_with_sigterm))
-    }
-
-    /// Treats an explicit SIGTERM like the default, so that an older cluster accepts the spec.
-    pub fn leave_out_explicit_sigterm(&mut self) {
-        self.edit_images(|_, image| image.stops_with_sigterm = false);
     }
 }
 

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::defaults;
 use super::document::Element;
 use super::scan::Exclusion;
 use super::values::SpecReader;
@@ -67,12 +68,11 @@ macro_rules! key {
 /// The keys of the root and of children, each with the kinds of members that have it.
 pub(super) const MEMBER: &[(&[MemberKind], SpecKey<MemberKeys>)] = &[
     (ROOT, part_of_path("name")),
-    // The edition is read before all other keys, because it decides their defaults.
     (
         ROOT,
         SpecKey {
             name: "edition",
-            read: |_, _, _| (),
+            read: |reader, element, _| reader.edition(element),
             shape: shape!(integer()),
         },
     ),
@@ -334,7 +334,7 @@ pub(super) const MOUNT: &[SpecKey<Mount>] = &[
 pub(super) const MAILBOX: &[SpecKey<MailboxSpec>] = &[
     key!("max_attempts" => max_attempts = attempts()),
     key!("max_crashes" => max_crashes = crashes()),
-    key!("retry_delay" => retry_delay = duration("0s")),
+    key!("retry_delay" => retry_delay = duration("1s")),
     key!("handling_timeout" => handling_timeout = duration("30s")),
     key!("finish_within" => finish_within = duration("10m")),
     key!("rate" => rate = delivery_rate()),
@@ -550,7 +550,7 @@ impl Default for ReadyKeys {
             exec: unread_command(),
             network: None,
             notify: true,
-            within: Duration::from_secs(10),
+            within: defaults::READY_WITHIN,
             interval: Duration::from_millis(200),
             timeout: None,
             every: None,

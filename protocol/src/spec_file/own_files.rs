@@ -17,7 +17,7 @@ impl SpecSources {
     /// Returns the warnings about relative paths in `env_file` and `mounts`. Fails if a sent `env_file` is not valid.
     pub fn check_own_files(&self) -> Result<Vec<SpecMistake>, SpecMistake> {
         let mut warnings = Vec::new();
-        for (at, child) in self.bundle.spec.children() {
+        for (at, child) in self.spec.children() {
             let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else {
                 continue;
             };
@@ -88,7 +88,7 @@ impl SpecSources {
 
     /// Warns if two children mount the same relative folder, and one may write to it. In Compose they would share it.
     fn unshared_folders(&self) -> Vec<SpecMistake> {
-        let children = self.bundle.spec.children_with_files();
+        let children = self.spec.children_with_files();
         let mut users: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for (at, process) in &children {
             for mount in process.image.iter().flat_map(|image| &image.mounts) {
@@ -130,7 +130,7 @@ impl SpecSources {
         let path = path.as_path();
         if let Some(file) = process.files.iter().find(|file| Path::new(&file.to).starts_with(path)) {
             let content = if Path::new(&file.to) == path {
-                self.bundle.contents.get(&file.checksum)
+                self.contents.get(&file.checksum)
             } else {
                 None
             };

@@ -97,11 +97,6 @@ impl LocalPackage {
         }
     }
 
-    pub(super) fn has_only_folders(&self) -> bool {
-        self.entries()
-            .is_some_and(|all| all.iter().all(|one| matches!(one.kind, EntryKind::Folder { .. })))
-    }
-
     fn cut(&self, take: &mut dyn FnMut(Vec<u8>) -> io::Result<()>) -> Result<(), String> {
         let mut cutter = Cutter {
             piece: Vec::new(),

@@ -4,11 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Component, Path, PathBuf};
-use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::SpecSources;
 use super::image_archive::ImageArchive;
 use super::keys::FileKeys;
 use super::packing::{Content, LocalPackage};
@@ -17,22 +15,18 @@ use crate::types::checksum::Checksum;
 use crate::types::files::{MAX_SENT_BYTES, MAX_SENT_FILE};
 use crate::types::package::{ArchiveFormat, Package, PackageKind};
 use crate::types::spec::files::{ChildFile, MAX_CHILD_FILES, MAX_TREE_FILES};
-use crate::types::spec::{Pool, Work};
 
 /// The permission bits that an uploaded file keeps. Write access for group and others is dropped, because it depends on
 /// the umask of the user who applies the spec.
 const MODE_MASK: u32 = 0o755;
 /// Only the user of the child may read a file with this mode.
 const PRIVATE_MODE: u32 = 0o600;
-const NO_PACKAGES: &str = "only `pando apply` can send that";
 
 /// The files that were read for one spec.
 #[derive(Default)]
 pub(super) struct FileSources {
     /// The folder in which relative paths begin. If it is `None`, nothing is read from the disk.
     pub folder: Option<PathBuf>,
-    /// Whether the program that reads the spec can upload packages, which hold large files, archives and images.
-    pub may_pack: bool,
     pub contents: BTreeMap<Checksum, Bytes>,
     pub packages: Vec<LocalPackage>,
     /// The small files that were read because they lie in a folder that the spec names.
@@ -91,11 +85,10 @@ impl FileSources {
             }
             return Ok(ResolvedEntry::default());
         }
-        if !self.may_pack || (!must_pack && self.fit_one_by_one(&entries, earlier)) {
+        if !must_pack && self.fit_one_by_one(&entries, earlier) {
             let files = self.read_one_by_one(to, &entries, keys)?;
-            // The files were just read for upload one by one, which older clusters also support. That way cannot create
-            // empty folders, so keep only those entries, to pack them into an archive below.
-            entries.retain(|entry| self.may_pack && entry.kind == EntryKind::Folder { is_empty: true });
+            // Single files cannot describe empty folders, so those go into a package.
+            entries.retain(|entry| entry.kind == EntryKind::Folder { is_empty: true });
             if files.is_empty() && entries.iter().all(|entry| entry.name.is_empty()) {
                 return Err(no_files(from));
             }
@@ -144,9 +137,6 @@ impl FileSources {
         sha256: Option<Checksum>,
         kind: PackageKind,
     ) -> Result<Box<[Checksum]>, String> {
-        if !self.may_pack {
-            return Err(format!("{from:?} is an archive: {NO_PACKAGES}"));
-        }
         if from.is_dir() {
             return Err(format!("{from:?} is a folder, but an archive is expected here"));
         }
@@ -212,16 +202,10 @@ impl FileSources {
     fn read_one_by_one(&mut self, to: &str, entries: &[Entry], keys: &FileKeys) -> Result<Vec<ChildFile>, String> {
         let mut files = Vec::new();
         for Entry { path, name, mode, kind } in entries {
-            match kind {
-                EntryKind::Folder { .. } => continue,
-                EntryKind::Link { .. } => return Err(format!("{path:?} is a link: {NO_PACKAGES}")),
-                EntryKind::File { .. } => self.files += 1,
+            if !matches!(kind, EntryKind::File { .. }) {
+                continue;
             }
-            if self.files > 2 * MAX_TREE_FILES {
-                return Err(format!(
-                    "a tree may have at most {MAX_TREE_FILES} files: pack them into an archive"
-                ));
-            }
+            self.files += 1;
             if !name.is_empty() {
                 self.small_files_of_folders.insert(path.clone());
             }
@@ -269,35 +253,6 @@ impl FileSources {
         self.checksums.insert(path.to_owned(), checksum);
         self.contents.insert(checksum, content.into());
         Ok(checksum)
-    }
-}
-
-impl SpecSources {
-    /// Whether any package holds only empty folders. Such a package is made if the files of a folder are uploaded one
-    /// by one, because single files cannot describe its empty subfolders.
-    pub fn has_empty_folders(&self) -> bool {
-        self.packages.iter().any(LocalPackage::has_only_folders)
-    }
-
-    /// Removes the uploaded archives (packages) that hold only empty folders. An older cluster that does not support
-    /// packages can then accept the spec, unless it has other packages.
-    pub fn leave_out_empty_folders(&mut self) {
-        let dropped = Vec::from_iter(self.packages.extract_if(.., |package| package.has_only_folders()));
-        let is_dropped = |package: &Package| {
-            dropped
-                .iter()
-                .any(|local| local.pieces.iter().map(|(piece, _)| piece).eq(&package.pieces))
-        };
-        self.bundle.spec.edit_work(&mut |_, work| {
-            if let Work::Process(process) | Work::Pool(Pool { process, .. }) = work {
-                Arc::make_mut(process).packages = process
-                    .packages
-                    .iter()
-                    .filter(|one| !is_dropped(one))
-                    .cloned()
-                    .collect();
-            }
-        });
     }
 }
 

@@ -51,8 +51,19 @@ impl SpecReader<'_> {
         keys: &[SpecKey<T>],
         expected: &str,
     ) -> Option<(T, TableEntries<'n>)> {
+        self.subtable_over(T::default(), element, name, keys, expected)
+    }
+
+    /// Reads such a table into `values`, which has the defaults of its keys.
+    pub fn subtable_over<'n, T>(
+        &mut self,
+        mut values: T,
+        element: &'n Element,
+        name: &str,
+        keys: &[SpecKey<T>],
+        expected: &str,
+    ) -> Option<(T, TableEntries<'n>)> {
         let fields = self.table(element, expected)?;
-        let mut values = T::default();
         let is_inline = !self
             .text
             .get(element.span.clone())

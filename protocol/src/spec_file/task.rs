@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::{Format, Mistake, ReadOptions, SpecBundle, SpecSources, Surroundings, parse_sources};
+use super::{Mistake, ReadOptions, SpecSources, read_text};
 use crate::types::ids::{Path, TreeName};
 use crate::types::spec::Work;
 use crate::types::spec::on_demand::OnDemand;
@@ -39,37 +39,9 @@ pub fn task_path(tree: &TreeName) -> Path {
 /// given, the key `files` may name local files relative to it.
 pub fn read_task(
     tree: &TreeName,
-    keys: Map<String, Value>,
-    abandon_after: Duration,
-    folder: Option<&std::path::Path>,
-) -> Result<SpecBundle, String> {
-    read(tree, keys, abandon_after, Surroundings { folder, options: None }).map(|sources| sources.bundle)
-}
-
-/// Builds the spec of a tree that runs one process once. `keys` are the spec keys of that process. Unlike in
-/// [`read_task`], the key `files` may also name large local files and folders, relative to `folder`.
-pub fn read_task_sources(
-    tree: &TreeName,
-    keys: Map<String, Value>,
-    abandon_after: Duration,
-    folder: &std::path::Path,
-) -> Result<SpecSources, String> {
-    read(
-        tree,
-        keys,
-        abandon_after,
-        Surroundings {
-            folder: Some(folder),
-            options: Some(&ReadOptions::default()),
-        },
-    )
-}
-
-fn read(
-    tree: &TreeName,
     mut keys: Map<String, Value>,
     abandon_after: Duration,
-    around: Surroundings<'_>,
+    folder: Option<&std::path::Path>,
 ) -> Result<SpecSources, String> {
     if let Some(key) = REFUSED.iter().find(|key| keys.contains_key(**key)) {
         return Err(format!(
@@ -77,14 +49,18 @@ fn read(
         ));
     }
     keys.extend([("id".into(), CHILD.into()), ("restart".into(), "temporary".into())]);
-    let text = json!({ "name": tree, "children": [keys] }).to_string();
-    let mut sources =
-        parse_sources("the task", Format::Json, &text, around).map_err(|error| match error.mistakes() {
-            [] => error.to_string(),
-            // Report the mistakes without lines and columns, which refer to generated JSON that the user never saw.
-            mistakes => mistakes.iter().map(sentence).collect::<Vec<_>>().join("; "),
-        })?;
-    for child in &mut sources.bundle.spec.root.children {
+    // A task runs once, so its tree neither holds it nor recovers.
+    let text = json!({ "name": tree, "when_spent": "escalate", "recover": "never", "children": [keys] }).to_string();
+    let options = ReadOptions {
+        folder: folder.map(Into::into),
+        ..ReadOptions::default()
+    };
+    let mut sources = read_text("the task", text.as_bytes(), &options).map_err(|error| match error.mistakes() {
+        [] => error.to_string(),
+        // Report the mistakes without lines and columns, which refer to generated JSON that the user never saw.
+        mistakes => mistakes.iter().map(sentence).collect::<Vec<_>>().join("; "),
+    })?;
+    for child in &mut sources.spec.root.children {
         if let Work::Process(process) = &mut child.work {
             Arc::make_mut(process).on_demand = Some(Box::new(OnDemand::Task { abandon_after }));
         }

@@ -30,10 +30,6 @@ pub(super) struct SpecReader<'t> {
     pub filled: BTreeSet<usize>,
     /// The tree's name as written in the file. It is set only if `ReadOptions::name` replaces that name.
     pub written_name: Option<TreeName>,
-    /// The value of the key `edition`.
-    pub edition: Option<u8>,
-    /// Whether edition 2 would change a value that was read so far.
-    pub has_old_defaults: bool,
     /// The `zone` of the nearest supervisor that has one.
     pub zone: Option<Arc<str>>,
     /// The bytes of the defaults that were copied into processes so far.
@@ -78,8 +74,6 @@ impl<'t> SpecReader<'t> {
             sources: FileSources::default(),
             filled: BTreeSet::new(),
             written_name: None,
-            edition: None,
-            has_old_defaults: false,
             zone: None,
             inherited_bytes: 0,
             shared: None,

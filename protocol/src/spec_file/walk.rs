@@ -9,21 +9,19 @@ use super::mistake::RawMistake;
 use super::tables::is_misspelled;
 use super::values::{SpecReader, TableEntries};
 use super::variables::substitute;
-use super::{SpecBundle, SpecSources, Surroundings};
+use super::{ReadOptions, SpecSources};
 use crate::types::ids::{ChildId, Path, TreeName};
 use crate::types::spec::{
     Backoff, ChildSpec, Intensity, MAX_BACKOFF, Pool, ProcessSpec, SpecMistake, SupervisorSpec, TreeSpec, Work,
 };
 
 mod confinement;
-mod defaults;
 mod disconnect;
 mod edition;
-mod edition_3;
-mod edition_4;
 mod files;
 mod health;
 mod images;
+mod inheritance;
 pub(super) mod jobs;
 mod policies;
 mod ports;
@@ -32,18 +30,12 @@ mod schedules;
 pub(super) mod shared;
 mod sleep;
 mod template;
+mod tree_defaults;
 
 /// Builds and validates the tree that the document describes. The error lists every mistake.
-pub(super) fn tree(
-    text: &str,
-    mut document: Element,
-    around: Surroundings<'_>,
-) -> Result<SpecSources, Vec<RawMistake>> {
+pub(super) fn tree(text: &str, mut document: Element, options: &ReadOptions) -> Result<SpecSources, Vec<RawMistake>> {
     let mut reader = SpecReader::new(text, Path::root(&placeholder(0)));
-    let options = around.options.cloned();
-    reader.sources.folder = around.folder.map(Into::into);
-    reader.sources.may_pack = options.is_some();
-    let options = options.unwrap_or_default();
+    reader.sources.folder.clone_from(&options.folder);
     reader.filled = substitute(text, &mut document, &options.variables)?;
     let document = &document;
     let Some(fields) = reader.table(document, "a table with name and children") else {
@@ -55,7 +47,7 @@ pub(super) fn tree(
         .then(|| reader.tree_name(fields, &start))
         .flatten()
         .unwrap_or_else(|| placeholder(0));
-    reader.written_name = options.name.map(|chosen| std::mem::replace(&mut name, chosen));
+    reader.written_name = options.name.clone().map(|chosen| std::mem::replace(&mut name, chosen));
     reader.at = Path::root(&name);
     reader.places.member(
         &reader.at,
@@ -68,10 +60,7 @@ pub(super) fn tree(
         );
         reader.places.unread_children(&reader.at);
     }
-    reader.read_edition(fields);
-    if reader.edition >= Some(4) {
-        edition_4::make_variable_files_private(document, &mut reader.sources);
-    }
+    files::make_variable_files_private(document, &mut reader.sources);
     let root = reader.member(fields, MemberKind::Root).with_whole_process();
     let root = supervisor(root, &mut reader.inherited_bytes);
     let mut spec = TreeSpec {
@@ -79,12 +68,7 @@ pub(super) fn tree(
         root,
         policies: reader.policies,
     };
-    if reader.edition >= Some(3) {
-        edition_3::add_defaults(&mut spec, &reader.places);
-    }
-    if reader.edition >= Some(4) {
-        edition_4::add_defaults(&mut spec, &reader.places);
-    }
+    tree_defaults::add(&mut spec, &reader.places);
     policies::drop_idle_refusals(&mut spec.policies);
     let mut findings = reader.findings;
     let mut mistakes = spec.check().err().unwrap_or_default();
@@ -99,18 +83,13 @@ pub(super) fn tree(
         findings.extend(reader.places.locate(mistakes, &findings));
     }
     if findings.is_empty() {
-        findings.extend(defaults::too_large(&spec, reader.inherited_bytes).map(|what| RawMistake::new(start, what)));
+        findings.extend(inheritance::too_large(&spec, reader.inherited_bytes).map(|what| RawMistake::new(start, what)));
     }
-    let bundle = SpecBundle {
-        spec,
-        contents: reader.sources.contents,
-    };
-    let packages = reader.sources.packages;
     if findings.is_empty() {
         Ok(SpecSources {
-            bundle,
-            packages,
-            has_old_defaults: reader.has_old_defaults,
+            spec,
+            contents: reader.sources.contents,
+            packages: reader.sources.packages,
             on_host_network: reader.on_host_network,
             with_inherited_files: reader.with_inherited_files,
             small_files_of_folders: reader.sources.small_files_of_folders,
@@ -301,7 +280,7 @@ fn supervisor(member: MemberKeys, inherited_bytes: &mut usize) -> SupervisorSpec
         process,
         ..
     } = member;
-    defaults::inherit(&mut children, &process, inherited_bytes);
+    inheritance::inherit(&mut children, &process, inherited_bytes);
     let colocate = colocate.unwrap_or(strategy.is_group());
     SupervisorSpec {
         strategy,

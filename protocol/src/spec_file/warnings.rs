@@ -1,6 +1,6 @@
 //! Computes the warnings about a valid spec that need the list of spec keys, or the files that the spec names.
 
-use super::SpecBundle;
+use super::SpecSources;
 use super::keys::is_member_key;
 use crate::types::spec::warnings::daemons::script_warning;
 use crate::types::spec::{SpecMistake, TreeSpec};
@@ -12,7 +12,7 @@ impl TreeSpec {
     }
 }
 
-impl SpecBundle {
+impl SpecSources {
     /// The warnings of the spec, and those about the shell scripts among its files.
     pub fn warnings(&self) -> Vec<SpecMistake> {
         let mut warnings = self.spec.warnings();

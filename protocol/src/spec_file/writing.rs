@@ -2,6 +2,7 @@
 //! Also lists the values that differ between two specs.
 
 mod members;
+mod policies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

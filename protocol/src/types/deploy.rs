@@ -185,7 +185,7 @@ impl TreeSpec {
     }
 
     /// Visits each process and pool.
-    pub(crate) fn edit_work(&mut self, edit: &mut dyn FnMut(Path, &mut Work)) {
+    pub fn edit_work(&mut self, edit: &mut dyn FnMut(Path, &mut Work)) {
         fn visit(at: &Path, supervisor: &mut SupervisorSpec, edit: &mut dyn FnMut(Path, &mut Work)) {
             for child in &mut supervisor.children {
                 match &mut child.work {

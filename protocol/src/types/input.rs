@@ -1,6 +1,7 @@
 //! Provides checks for text that people type or save: addresses, paths and encodings.
 //! Nodes and the command line share them.
 
+use std::borrow::Cow;
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -148,16 +149,28 @@ pub fn without_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 
-/// Whether a file looks like UTF-16 or UTF-32 text. It does if it begins with the byte order mark of these encodings,
-/// or has zero bytes between its first letters.
-pub fn is_wide_text(start: &[u8]) -> bool {
-    matches!(
-        start,
-        [0xff, 0xfe, ..]
-            | [0xfe, 0xff, ..]
-            | [0, 0, 0xfe, 0xff, ..]
-            | [1..=255, 0, 1..=255, 0, ..]
-            | [0, 1..=255, 0, 1..=255, ..]
-            | [1..=255, 0, b'\n']
-    )
+/// Removes the byte order mark from lines that become messages. Those stay bytes, so UTF-16 is refused.
+pub fn message_lines(bytes: &[u8]) -> Result<&[u8], &'static str> {
+    match encoding_rs::Encoding::for_bom(bytes) {
+        Some((encoding, _)) if encoding != encoding_rs::UTF_8 => Err("the lines are UTF-16: save them as UTF-8"),
+        _ => Ok(without_bom(bytes)),
+    }
+}
+
+/// The error for a line of settings that has a NUL or a CR, which would hide the settings after it.
+pub const NOT_A_LINE: &str = "has a NUL or a CR in it: save the file as UTF-8, with LF or CRLF at the end of each line";
+
+/// The first line of a file that has a byte that is not text.
+#[derive(Debug, thiserror::Error)]
+#[error("line {0} is not UTF-8: save the file as UTF-8 text")]
+pub struct NotText(usize);
+
+/// The text of a file in UTF-8, or in the UTF-16 that its byte order mark names.
+pub fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
+    let (text, _, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    if has_errors {
+        let before = text.chars().take_while(|c| *c != char::REPLACEMENT_CHARACTER);
+        return Err(NotText(before.filter(|c| *c == '\n').count() + 1));
+    }
+    Ok(text)
 }

@@ -51,7 +51,9 @@ pub use cycles::find_cycle;
 pub use disconnect::{MIN_STOP_AFTER, OnDisconnect};
 pub use exec::ExecTarget;
 pub use expansion::expand_variables;
-pub use health::{CheckHeaders, CheckOptions, LivenessCheck, LivenessSpec, NetworkCheck, ReadyOptions, Recheck};
+pub use health::{
+    CheckHeaders, CheckOptions, LivenessCheck, LivenessSpec, NetworkCheck, ReadyOptions, Recheck, UNSET_READY_WITHIN,
+};
 pub use label::Label;
 pub use limits::{Enforcement, NodeAbilities, ResourceLimits, RunAs};
 pub use mailbox::{Attempts, MailboxSpec};
@@ -218,7 +220,7 @@ pub struct ProcessSpec {
     pub place: Place,
     /// Special handling of exit codes and signals. The first rule that matches applies.
     pub on_exit: Vec<ExitRule>,
-    /// What happens to a run if its node loses contact with the cluster. Default stop.
+    /// What happens to a run if its node loses contact with the cluster.
     pub on_disconnect: OnDisconnect,
     /// The mailbox from which the process gets messages. With `None`, the process is not a worker.
     pub mailbox: Option<MailboxSpec>,
@@ -446,14 +448,14 @@ pub enum Ready {
     Exec {
         /// The probe.
         command: Command,
-        /// The time from the start after which a process that is not ready is killed as unhealthy. Default 10 s.
+        /// The time from the start after which a process that is not ready is killed as unhealthy.
         within: Duration,
         /// Pause between two probes. Default 200 ms.
         interval: Duration,
     },
     /// The process is ready when it sends `READY=1` to the socket in `$NOTIFY_SOCKET`.
     Notify {
-        /// The time from the start after which a process that is not ready is killed as unhealthy. Default 10 s.
+        /// The time from the start after which a process that is not ready is killed as unhealthy.
         within: Duration,
     },
     /// The process is ready when an HTTP request or a TCP connection first succeeds.
@@ -462,7 +464,7 @@ pub enum Ready {
         /// new, which keeps the codec from sending it to them.
         #[serde(default, with = "added::ReadyNetwork")]
         check: Box<NetworkCheck>,
-        /// The time from the start after which a process that is not ready is killed as unhealthy. Default 10 s.
+        /// The time from the start after which a process that is not ready is killed as unhealthy.
         within: Duration,
         /// Pause between two probes. Default 200 ms.
         interval: Duration,

@@ -1,9 +1,8 @@
 //! Parses a file of variables in the format of systemd, Docker and the dotenv libraries.
 //! References such as `$NAME` are not expanded.
 
+use crate::types::input::{NOT_A_LINE, decode_text};
 use crate::types::spec::MAX_COMMAND_BYTES;
-
-const LINE_ENDS: [char; 2] = ['\n', '\r'];
 
 /// The content of a file of the spec key `env_file`. Errors and warnings never quote a line, which may hold a secret.
 #[derive(Debug, Default)]
@@ -21,13 +20,11 @@ impl VariableFile {
         if content.len() > MAX_COMMAND_BYTES {
             return Err("it is larger than 64 KiB: split it, or let the program read it".into());
         }
-        if content.contains(&0) {
-            return Err("it has NUL bytes, as UTF-16 does: save it as UTF-8".into());
+        let text = decode_text(content).map_err(|error| error.to_string())?;
+        if let Some(index) = text.lines().position(|line| line.trim_end().contains(['\0', '\r'])) {
+            return Err(format!("line {} {NOT_A_LINE}", index + 1));
         }
-        let is_utf8 = str::from_utf8(content).is_ok();
-        let text = String::from_utf8_lossy(content)
-            .trim_start_matches('\u{feff}')
-            .replace("\r\n", "\n");
+        let text = text.replace("\r\n", "\n");
         let mut file = Self::default();
         let mut rest = text.trim_start();
         let mut seen = Vec::new();
@@ -35,21 +32,17 @@ impl VariableFile {
             let at_line = |what| {
                 format!(
                     "line {} {what}",
-                    text[..text.len() - rest.len()].matches(LINE_ENDS).count() + 1
+                    text[..text.len() - rest.len()].matches('\n').count() + 1
                 )
             };
             let (variable, after) =
                 entry(rest).map_err(|why| [&[at_line(why)], &file.warnings[..]].concat().join("; "))?;
-            if let Some((_, value)) = &variable {
-                if !is_utf8 && value.contains(char::REPLACEMENT_CHARACTER) {
-                    return Err(at_line("is not UTF-8: save the file as UTF-8"));
-                }
-                if let Some(what) =
-                    surprise(&rest[..rest.len() - after.len()], value).filter(|what| !seen.contains(what))
-                {
-                    seen.push(what);
-                    file.warnings.push(at_line(what));
-                }
+            if let Some((_, value)) = &variable
+                && let Some(what) = surprise(&rest[..rest.len() - after.len()], value)
+                && !seen.contains(&what)
+            {
+                seen.push(what);
+                file.warnings.push(at_line(what));
             }
             file.variables.extend(variable);
             rest = after.trim_start();
@@ -65,7 +58,7 @@ fn surprise(text: &str, value: &str) -> Option<&'static str> {
         '"' => {
             let unescaped = text.replace("\\\\", "_").replace("\\$", "_");
             (
-                unescaped.trim_end().replace('\r', "\n").contains("\\\n"),
+                unescaped.trim_end().contains("\\\n"),
                 unescaped.contains("${") && value.contains("${"),
             )
         }
@@ -81,7 +74,7 @@ type Variable = (String, String);
 
 /// The variable at the beginning of a text, or `None` for a comment. Also returns the text after it.
 fn entry(text: &str) -> Result<(Option<Variable>, &str), &'static str> {
-    let (line, after_line) = text.split_once(LINE_ENDS).unwrap_or((text, ""));
+    let (line, after_line) = text.split_once('\n').unwrap_or((text, ""));
     if line.starts_with(['#', ';']) {
         return Ok((None, after_line));
     }
@@ -122,7 +115,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), &'static str> {
             c => value.push(c),
         }
     }
-    let (rest, after) = chars.as_str().split_once(LINE_ENDS).unwrap_or((chars.as_str(), ""));
+    let (rest, after) = chars.as_str().split_once('\n').unwrap_or((chars.as_str(), ""));
     let is_over = rest.trim().is_empty() || rest.trim_start().starts_with('#');
     if is_over {
         Ok((value, after))
@@ -154,18 +147,20 @@ mod tests {
     }
 
     #[test]
-    fn a_line_may_end_in_cr_and_only_a_comment_may_have_another_encoding() {
-        let file = VariableFile::parse(b"# gr\xf6\xdfe\rA=1\rB='x\ry'\rC=3 # \xe9\r").unwrap();
+    fn a_file_may_be_utf_16_and_other_encodings_and_line_ends_are_refused() {
+        let wide = Vec::from_iter("\u{feff}A=ü\r\n".encode_utf16().flat_map(u16::to_le_bytes));
         assert_eq!(
-            file.variables,
-            [("A", "1"), ("B", "x\ry"), ("C", "3")].map(|(name, value)| (name.into(), value.into()))
+            VariableFile::parse(&wide).unwrap().variables,
+            [("A".into(), "ü".into())]
         );
-        assert!(
-            VariableFile::parse(b"A=1\rB=\xe9")
-                .unwrap_err()
-                .starts_with("line 2 is not UTF-8")
-        );
-        assert!(VariableFile::parse(b"\xff\xfeA\0=\0").unwrap_err().contains("UTF-16"));
+        for (bytes, cause) in [
+            (&b"A=1\n# gr\xf6\xdfe"[..], "line 2 is not UTF-8"),
+            (b"A=1\n# old\rB=2\r", "line 2 has a NUL or a CR"),
+            (b"A\0=\01\0", "line 1 has a NUL or a CR"),
+        ] {
+            let why = VariableFile::parse(bytes).unwrap_err();
+            assert!(why.starts_with(cause), "{why}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::AsFd;
-use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{env, fmt, io};
@@ -118,9 +118,6 @@ pub struct Worker {
     is_ready: bool,
     is_over: bool,
     is_closed: bool,
-    /// Whether the node is too old to support state and follow-up messages. Such a node would silently ignore those
-    /// fields.
-    is_node_too_old: bool,
     progress: (mpsc::UnboundedSender<String>, mpsc::UnboundedReceiver<String>),
     /// Set if a cancelled handler ends by itself. Otherwise it is dropped.
     cancellations: Option<Cancellations>,
@@ -150,11 +147,6 @@ struct Running {
     /// Whether the message was cancelled by its id.
     is_withdrawn: bool,
 }
-
-// A released `Worker` may be used in `catch_unwind`. The handle only sets a flag and wakes a task, so a panic cannot
-// leave it half changed.
-impl UnwindSafe for Running {}
-impl RefUnwindSafe for Running {}
 
 impl Worker {
     /// Connects to the node that runs this process. Fails if the process is not a worker.
@@ -187,9 +179,6 @@ impl Worker {
             is_ready: false,
             is_over: false,
             is_closed: false,
-            // Detect an old node by the environment. Every node sets `PANDO_INCARNATION`, but only nodes that support
-            // state and follow-up messages also set `PANDO_NODE_SOCKET`.
-            is_node_too_old: env::var_os("PANDO_INCARNATION").is_some() && env::var_os("PANDO_NODE_SOCKET").is_none(),
             progress: mpsc::unbounded_channel(),
             cancellations: None,
             timeouts: false,
@@ -387,8 +376,8 @@ impl Worker {
             // Check the size of the state and follow-up messages without the reply. The node drops a reply that no
             // sender waits for, so only the node knows whether the reply counts towards the size limit.
             let reply = effects.reply.take();
-            if let Err(failure) = self.check(&effects) {
-                return self.failed(id, &failure);
+            if let Err(why) = effects.check_size() {
+                return self.failed(id, &Failure::reject(why));
             }
             FromWorker::DoneWith {
                 id: id.to_owned(),
@@ -397,16 +386,6 @@ impl Worker {
         };
         self.end_progress(id);
         self.send(&done);
-    }
-
-    /// Fails if the node is too old for state and follow-up messages, or if they are too large to send to it.
-    fn check(&self, effects: &Effects) -> Result<(), Failure> {
-        if self.is_node_too_old {
-            return Err(Failure::retry(
-                "this node is too old for state and follow-ups: upgrade it",
-            ));
-        }
-        effects.check_size().map_err(Failure::reject)
     }
 
     /// Reports that the message could not be handled.

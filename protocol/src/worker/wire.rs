@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::effects::{self, EffectFields, RawField};
 use super::{MAX_LINE_TO_WORKER, repair};
-use crate::types::input::{is_wide_text, without_bom};
+use crate::types::input::without_bom;
 use crate::types::keyed::Marks;
 use crate::types::mail::effects::Effects;
 use crate::types::mail::{Headers, MAX_PAYLOAD, Payload, REDELIVERED};
@@ -504,9 +504,6 @@ struct LineFields {
 impl LineFields {
     fn parse(line: &[u8]) -> Result<Self, String> {
         let line = without_bom(line);
-        if is_wide_text(line) {
-            return Err("this line is UTF-16: write UTF-8".into());
-        }
         // Requires a JSON object, because serde would also fill the struct from an array.
         if line.trim_ascii_start().first() != Some(&b'{') {
             return Err("this is no JSON object".into());

@@ -10,7 +10,7 @@ use super::rows::Row;
 const BAD: u32 = 300;
 const GOOD: u32 = 100;
 
-/// Measures with the defaults of edition 3, and compares that with workers that never become sick.
+/// Measures with the defaults, and compares that with workers that never become sick.
 pub async fn run() -> Measured {
     let usual = seconds("{}").await;
     let unhindered = seconds("{ suspect_after = 1000 }").await;
@@ -24,7 +24,7 @@ async fn seconds(mailbox: &str) -> f64 {
     let own = std::env::current_exe().expect("the path of this program");
     let command = [own.to_str().expect("a path that is text")];
     let spec = format!(
-        "edition = 3\nname = \"bench\"\n[[children]]\nid = \"work\"\ncommand = {command:?}\n\
+        "name = \"bench\"\n[[children]]\nid = \"work\"\ncommand = {command:?}\n\
          count = 2\nmailbox = {mailbox}\n"
     );
     let load = Load::of_spec(super::cluster().await, &spec).await;

@@ -65,7 +65,7 @@ pub async fn run() -> Measured {
     fs::create_dir(&output).expect("a folder");
     let file = output.join("stamps");
     let spec = format!(
-        "edition = 4\nname = \"t\"\n[[children]]\nid = \"a\"\ncommand = [{:?}, {:?}, \"{LIVES}\"]\nintensity = \"unlimited\"\n\
+        "name = \"t\"\n[[children]]\nid = \"a\"\ncommand = [{:?}, {:?}, \"{LIVES}\"]\nintensity = \"unlimited\"\n\
          backoff = {{ base = \"{BACKOFF:?}\", cap = \"{BACKOFF:?}\", jitter = 0 }}\n",
         programs::helper("stamp").display().to_string(),
         file.display().to_string()

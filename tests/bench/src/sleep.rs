@@ -31,7 +31,7 @@ async fn pool(keys: &str) -> (Load, std::path::PathBuf) {
     std::fs::write(&file, "").expect("the file for the workers");
     let own = std::env::current_exe().expect("the path of this program");
     let spec = format!(
-        "edition = 4\nname = 'bench'\n[[children]]\nid = 'work'\ncommand = [{own:?}, {file:?}]\n\
+        "name = 'bench'\n[[children]]\nid = 'work'\ncommand = [{own:?}, {file:?}]\n\
          update.healthy_for = '100ms'\n{keys}"
     );
     (Load::of_spec(cluster, &spec).await, file)

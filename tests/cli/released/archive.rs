@@ -75,12 +75,6 @@ pub fn shown_row(folder: &TempDir, member: &str) -> Value {
         .unwrap()
 }
 
-/// The text of the current spec that the release showed for a tree.
-pub fn shown_spec(folder: &TempDir, tree: &str) -> String {
-    let specs = shown(folder, "spec-texts.jsonl");
-    text_of(specs.iter().find(|spec| spec["path"] == tree).unwrap(), "toml").to_owned()
-}
-
 /// Whether a shown row is that of a job on every node. Its history and counters end with a stop or a restore.
 pub fn has_lost_its_runs(row: &Value) -> bool {
     text_of(row, "path").contains("/sweep/")

@@ -19,7 +19,8 @@ use super::archive::unpacked;
 use super::dev_cluster::{DevCluster, has_own_network};
 use super::fourth::{self, agents, homes, watch};
 use super::rows::text_of;
-use super::third::{SETS, VOTERS, shown_id, spec_texts};
+use super::spec_texts;
+use super::third::{SETS, VOTERS, shown_id};
 
 #[tokio::test]
 async fn the_log_and_snapshot_of_each_voter_of_release_0_9_give_the_recorded_state() {

@@ -24,7 +24,7 @@ use super::third::{self, SETS, VOTERS, shown_id};
 async fn the_log_and_snapshot_of_each_voter_of_release_0_8_give_the_recorded_state() {
     let folder = unpacked("33ffd81e");
     let state = checked_state(&folder).await;
-    third::spec_texts::assert_kept(&folder, &state).await;
+    super::spec_texts::assert_kept(&folder, &state).await;
 }
 
 #[tokio::test]

@@ -28,7 +28,8 @@ use super::dev_cluster::{DevCluster, has_own_network};
 use super::fifth::{self, folders, recovery, results};
 use super::fourth::{agents, homes, retries, watch};
 use super::rows::text_of;
-use super::third::{SETS, VOTERS, content, shown_id, spec_texts, working};
+use super::spec_texts;
+use super::third::{SETS, VOTERS, content, shown_id, working};
 
 const RELEASE: &str = "7ffcb0ad";
 
@@ -101,6 +102,7 @@ async fn assert_as_recorded(cluster: &DevCluster<'_>) {
     working::assert_verdicts(cluster, &lasting).await;
     fifth::assert_health(cluster, &lasting);
     content::assert_kept(cluster.folder, &cluster.client).await;
+    spec_texts::assert_none_differs(&cluster.client).await;
     retries::assert_kept(cluster.folder, &cluster.client).await;
     recovery::assert_kept(cluster).await;
     assert_new_trees_are_explained(cluster).await;

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 use super::answers::Answers;
 use super::archive::{StoredVoter, shown, shown_rows, states_from};
 use super::rows::{assert_holds, path_of, text_of, without};
+use super::spec_texts;
 
 /// Checks the events, trees, histories and services of the stopped voters. Returns their state at the time of `said/`.
 pub async fn checked_state(folder: &TempDir) -> Cluster {
@@ -44,6 +45,7 @@ pub async fn checked_state(folder: &TempDir) -> Cluster {
         let rows = state.ask(Query::Where(Some(path_of(&service, "path")))).await;
         assert_holds("where", &rows, &without(&service["where"], &["ports"]));
     }
+    spec_texts::assert_none_differs(&state).await;
     state
 }
 

@@ -1,7 +1,6 @@
 //! This build opens the data folder of release 0.7 (941eb369), and restores its backup.
 
 pub mod content;
-pub mod spec_texts;
 pub mod working;
 
 use std::fs;
@@ -15,7 +14,7 @@ use super::answers::Answers;
 use super::archive::{shown, shown_rows, unpacked};
 use super::dev_cluster::{DevCluster, has_own_network};
 use super::rows::{assert_holds, without};
-use super::stored;
+use super::{spec_texts, stored};
 
 /// The trees of the first set are in the snapshots, and those of the second set are only in the log.
 pub const SETS: [&str; 2] = ["early", "late"];

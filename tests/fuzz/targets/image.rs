@@ -7,7 +7,7 @@ use std::path::Path;
 use pando_node_guard::container::{ImageSettings, SETTINGS_FILE};
 use pando_protocol::files::Checksum;
 use pando_protocol::package::PackageKind;
-use pando_protocol::spec_file::{ReadOptions, read_sources};
+use pando_protocol::spec_file::{ReadOptions, read_file};
 use serde_json::{Value, json};
 
 use super::Parser;
@@ -91,7 +91,7 @@ fn volumes(bytes: &[u8]) -> bool {
     let spec = folder.path().join("shop.toml");
     fs::write(folder.path().join("web.tar"), repaired_tar(bytes)).unwrap();
     fs::write(&spec, "name = 'shop'\n[[children]]\nid = 'web'\nimage = 'web.tar'\n").unwrap();
-    read_sources(&spec, &ReadOptions::default()).is_ok_and(|sources| !sources.declared_volumes().is_empty())
+    read_file(&spec, &ReadOptions::default()).is_ok_and(|sources| !sources.declared_volumes().is_empty())
 }
 
 fn some_layer() -> Vec<u8> {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pando_protocol::codec::{FRAME_LIMIT, encode};
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::{Format, SpecFileError, read_from};
+use pando_protocol::spec_file::{ReadOptions, SpecFileError, read_text};
 
 use super::Parser;
 use super::codec::round_trip;
@@ -13,24 +13,24 @@ use super::samples::{blocks, texts};
 pub const PARSERS: &[Parser] = &[
     Parser {
         name: "toml",
-        read: |bytes| spec(Some(Format::Toml), bytes),
+        read: |bytes| spec("spec.toml", bytes),
         seeds: specs,
     },
     Parser {
         name: "json",
-        read: |bytes| spec(Some(Format::Json), bytes),
+        read: |bytes| spec("spec.json", bytes),
         seeds: specs,
     },
     Parser {
         name: "guessed",
-        read: |bytes| spec(None, bytes),
+        read: |bytes| spec("spec", bytes),
         seeds: |project, _| specs(project, "json"),
     },
 ];
 
 /// A node accepts each spec that the reader accepts. A refusal names places that the file has.
-fn spec(format: Option<Format>, bytes: &[u8]) -> bool {
-    match read_from("spec", format, bytes) {
+fn spec(file_name: &str, bytes: &[u8]) -> bool {
+    match read_text(file_name, bytes, &ReadOptions::default()).map(|sources| sources.spec) {
         Ok(tree) => {
             assert_eq!(tree.check(), Ok(()));
             tree.warnings();

@@ -41,6 +41,7 @@ pub mod sim;
 pub mod sizes;
 pub mod sleep;
 pub mod specs;
+pub mod stored;
 pub mod trees;
 pub mod unreachable;
 pub mod world;

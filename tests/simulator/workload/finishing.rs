@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use pando_protocol::ids::{Path, SessionId};
 use pando_protocol::message::Change;
-use pando_protocol::spec_file::{self, Format};
 use pando_supervision::Cluster;
 use pando_supervision::cluster::{StopReason, SupervisorPhase, Then};
+use pando_tests::rules::stored::stored_spec;
 use tokio::time::sleep;
 
 use super::policies::MailPolicy;
@@ -104,7 +104,7 @@ pub fn stop_workers(random: &mut Random, policy: &mut MailPolicy, clients: &mut 
             policy.has_new_version = true;
             // Failing tasks could halt a rolling update for good.
             let text = format!("{}\nupdate = false\nenv.VERSION = 2", policy.spec());
-            let spec = spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|wrong| panic!("{wrong}"));
+            let spec = stored_spec(&text);
             (Change::Apply(spec), None)
         }
         _ => (Change::Restart(pool.clone()), None),

@@ -4,11 +4,10 @@ use pando_protocol::client::ClientError;
 use pando_protocol::message::{Call, Change, Changed, Found, Freshness, Item, Query, Reply, Settled};
 use pando_protocol::problem::Problem;
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::{self, Format};
 use pando_protocol::view::{ClusterRow, EventRow, Explanation, HistoryRow, MemberRow, NodeRow, State, TreeRow};
 
 use super::{Cluster, SOON, said};
+use crate::rules::specs::spec_of;
 use crate::wait::wait_until;
 
 impl Cluster {
@@ -18,7 +17,7 @@ impl Cluster {
     /// # Panics
     /// Where it is refused for another reason, or still refused after [`SOON`].
     pub async fn apply(&self, toml: &str) -> Changed {
-        let spec = parsed(toml);
+        let spec = spec_of(toml);
         let look = async || self.change(Change::Apply(spec.clone())).await;
         let has_rules = |applied: &Result<_, ClientError>| {
             !matches!(applied, Err(ClientError::Refused(Rejection::RulesTooOld { .. })))
@@ -33,7 +32,7 @@ impl Cluster {
     /// Where it is refused, or not whole within [`SOON`].
     pub async fn bring_up(&self, toml: &str) {
         self.apply(toml).await;
-        self.whole(&format!("/{}", parsed(toml).name)).await;
+        self.whole(&format!("/{}", spec_of(toml).name)).await;
     }
 
     /// Changes something.
@@ -234,8 +233,4 @@ impl Cluster {
         let is_whole = |found: &Result<Found, String>| matches!(found, Ok(Found::Settled(settled)) if settled.whole);
         _ = wait_until(&format!("{path} to be whole"), SOON, look, is_whole).await;
     }
-}
-
-fn parsed(toml: &str) -> TreeSpec {
-    spec_file::parse("test.toml", Format::Toml, toml).unwrap_or_else(|mistakes| panic!("{mistakes}"))
 }

@@ -21,7 +21,7 @@ fn stocked() -> Story {
             keep_results: HOUR,
             max_node_losses: 2,
             suspect_after: 1_000,
-            ..MailboxSpec::of_edition_2()
+            ..MailboxSpec::with_long_retries()
         };
     });
     story.sim.checks = false; // The model does not know keys.

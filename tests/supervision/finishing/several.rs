@@ -1,6 +1,7 @@
 //! Tests planned stops among several mailboxes, messages or nested supervisors that differ.
 
 use pando_protocol::mail::{Readiness, Settlement, Word};
+use pando_rules_harness::rules::stored::stored;
 
 use super::*;
 
@@ -9,7 +10,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A tree whose first child is the supervisor `back`, with the worker `w` and the process `db`.
 fn with_back(keys: &str, children: &[(&str, &str)]) -> TreeSpec {
     let root = format!(
-        "edition = 4\nname = 't'\n{keys}\n[[children]]\nid = 'back'\nwhen_spent = 'hold'\n\
+        "name = 't'\n{keys}\n[[children]]\nid = 'back'\nwhen_spent = 'hold'\n\
          children = [{{ id = 'w', command = ['w'], mailbox = {{}} }}, {{ id = 'db', command = ['db'] }}]"
     );
     written(&root, children)
@@ -68,7 +69,7 @@ fn a_pool_that_a_member_names_in_after_stops_last_unless_that_member_is_stopped(
 
 #[test]
 fn a_moving_group_stops_no_worker_that_its_restart_leaves_out() {
-    let root = "edition = 4\nname = 't'\nstrategy = 'rest_for_one'\ncolocate = false";
+    let root = "name = 't'\nstrategy = 'rest_for_one'\ncolocate = false";
     let mut world = running(&written(root, &[("early", WORKER), ("db", ""), ("late", WORKER)]));
     let before = run_number(&world, "/t/early");
     send_in_order(&mut world, &["/t/early"]);
@@ -185,7 +186,7 @@ fn added_children_wait_for_no_worker_of_a_converted_pool_while_one_of_them_finis
 
 #[test]
 fn a_worker_on_an_older_node_stops_at_once_although_a_new_spec_gives_it_time_to_finish() {
-    let version = |keys: &str| written("edition = 3\nname = 't'", &[("w", keys)]);
+    let version = |keys: &str| stored("edition = 3\nname = 't'", &[("w", keys)]);
     for (rules, finishes) in [(9, false), (10, true)] {
         let mut world = running(&version(WORKER));
         let run = world.run("/t/w").unwrap().clone();

@@ -126,7 +126,7 @@ fn a_supervisor_that_waits_for_its_workers_starts_no_cron_job() {
 fn a_supervisor_that_waits_for_a_worker_still_counts_as_ready() {
     let back = "[[children]]\nid = 'back'\nchildren = [{ id = 'w', command = ['w'], mailbox = {} }]";
     for (strategy, web) in [("one_for_one", "after = 'back'"), ("rest_for_one", "")] {
-        let root = format!("edition = 4\nname = 't'\nstrategy = '{strategy}'\n{back}");
+        let root = format!("name = 't'\nstrategy = '{strategy}'\n{back}");
         let mut world = running(&written(&root, &[("web", web)]));
         world.restart("/t/back");
         world.crash("/t/web", 1);
@@ -185,12 +185,12 @@ fn mailboxes_with_a_service_stop_last_and_those_named_in_after_before_them() {
 
 #[test]
 fn a_starting_group_does_not_start_a_worker_again_that_has_stopped_first() {
-    let text = "edition = 4\nname = 't'\n\
+    let text = "name = 't'\n\
         [[children]]\nid = 'g'\nstrategy = 'one_for_all'\n\
         [[children.children]]\nid = 'a'\ncommand = ['true']\nmailbox = {}\n\
         [[children.children]]\nid = 'b'\ncommand = ['true']\nmailbox = {}\n\
         [[children]]\nid = 'web'\ncommand = ['true']";
-    let mut world = running(&spec_file::parse("spec.toml", Format::Toml, text).unwrap());
+    let mut world = running(&spec_of(text));
     let [first, web] = ["/t/g/a", "/t/web"].map(|child| world.node_of(child).unwrap());
     world.crash("/t/g/a", 1);
     world.settle();

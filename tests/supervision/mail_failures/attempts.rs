@@ -10,10 +10,10 @@ use super::handlers::secs;
 use super::*;
 use crate::results::{failed, rejected};
 
-/// A pool on three nodes with the defaults of edition 2.
+/// A pool on three nodes with long retries.
 pub fn pool(workers: u32, edit: impl FnOnce(&mut MailboxSpec)) -> Story {
     let mut story = Story::new(&["n1", "n2", "n3"], workers, |mailbox| {
-        *mailbox = MailboxSpec::of_edition_2();
+        *mailbox = MailboxSpec::with_long_retries();
         edit(mailbox);
     });
     story.sim.checks = false;

@@ -214,7 +214,7 @@ fn a_worker_that_exits_after_a_hang_is_not_charged_if_its_handler_has_finished_m
 fn pool_of_one() -> PoolSettings {
     PoolSettings {
         count: 1,
-        mailbox: MailboxSpec::of_edition_2(),
+        mailbox: MailboxSpec::with_long_retries(),
         ..PoolSettings::default()
     }
 }

@@ -1,4 +1,4 @@
-//! Simulates two workers with the defaults of edition 3, whose handlers take time and run concurrently.
+//! Simulates two workers with long retries, whose handlers take time and run concurrently.
 
 use std::collections::BTreeMap;
 
@@ -62,7 +62,7 @@ impl Pool {
     pub fn new(rules: u32, edit: impl FnOnce(&mut MailboxSpec)) -> Self {
         let mut wanted = PoolSettings {
             count: 2,
-            mailbox: MailboxSpec::of_edition_2(),
+            mailbox: MailboxSpec::with_long_retries(),
             ..PoolSettings::default()
         };
         edit(&mut wanted.mailbox);

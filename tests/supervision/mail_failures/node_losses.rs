@@ -3,7 +3,8 @@
 use pando_protocol::ids::NodeName;
 use pando_protocol::mail::{DeathKind, NewMessage, Readiness, Treatment};
 use pando_protocol::message::MailChanged;
-use pando_rules_harness::rules::specs::{path, written};
+use pando_rules_harness::rules::specs::path;
+use pando_rules_harness::rules::stored::stored;
 use pando_rules_harness::rules::world::World;
 use pando_supervision::mail::State;
 use pando_supervision::{Command, RULES};
@@ -142,7 +143,7 @@ fn competing_trials(rules: u32) -> World {
     };
     let mut world = World::under(rules, &["n1"]);
     let worker = "mailbox = { max_node_losses = 2, prefetch = 4 }";
-    world.apply(&written("edition = 3\nname = 't'", &[("a", worker), ("b", worker)]));
+    world.apply(&stored("edition = 3\nname = 't'", &[("a", worker), ("b", worker)]));
     connect_workers(&mut world);
     change(&mut world, send("/t/a"));
     change(&mut world, send("/t/b"));

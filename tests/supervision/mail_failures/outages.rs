@@ -3,7 +3,8 @@
 use pando_protocol::cause::ExitHow;
 use pando_protocol::mail::{NewMessage, Treatment};
 use pando_protocol::spec::{MailboxSpec, Recover, RecoverPace, WhenSpent};
-use pando_rules_harness::rules::specs::{path, written};
+use pando_rules_harness::rules::specs::path;
+use pando_rules_harness::rules::stored::stored;
 use pando_supervision::desired::Local;
 use pando_supervision::{Command, RULES, Stamp};
 
@@ -25,7 +26,7 @@ const HARMS: [Harm; 3] = [Harm::Crash, Harm::HangWithExit, Harm::CancelledHang];
 fn pool(rules: u32, count: u32) -> Story {
     let wanted = PoolSettings {
         count,
-        mailbox: MailboxSpec::of_edition_2(),
+        mailbox: MailboxSpec::with_long_retries(),
         ..PoolSettings::default()
     };
     Story::under(rules, &["n1"], wanted)
@@ -147,7 +148,7 @@ fn a_run_that_passes_its_repeated_readiness_check_again_gets_the_last_attempt() 
     let mut story = pool(RULES, 1);
     story.sim.checks = false;
     let keys = "count = 1\nmailbox = {}\nready = { exec = ['true'], every = '1s' }";
-    let spec = written("name = 'w'\nedition = 2", &[("p", keys)]);
+    let spec = stored("name = 'w'\nedition = 2", &[("p", keys)]);
     story.change(Change::Apply(spec)).unwrap();
     story.advance(secs(60));
     let recheck = |story: &mut Story, failure: Option<&str>| {

@@ -6,7 +6,7 @@ use pando_rules_harness::rules::specs::path;
 use super::*;
 
 fn hour_of_crashes(messages: usize, recovering: Option<WhenSpent>) -> Story {
-    let mut story = Story::new(&["n1"], 1, |mailbox| *mailbox = MailboxSpec::of_edition_2());
+    let mut story = Story::new(&["n1"], 1, |mailbox| *mailbox = MailboxSpec::with_long_retries());
     story.sim.checks = false;
     if let Some(when_spent) = recovering {
         story.set(|wanted| wanted.intensity = budget(1, 60));

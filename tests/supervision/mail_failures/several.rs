@@ -11,7 +11,7 @@ use crate::sleep::{POOL, answer, blocked, change, holds, mailbox, send, started}
 
 fn pool_spec(count: u32, mailbox: &str) -> TreeSpec {
     let keys = format!("count = {count}\nmailbox = {{ {mailbox} }}");
-    written("edition = 4\nname = 't'", &[("w", &keys)])
+    written("name = 't'", &[("w", &keys)])
 }
 
 fn pool(count: u32, mailbox: &str) -> World {

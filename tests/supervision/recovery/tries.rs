@@ -1,6 +1,7 @@
 //! Tests the pauses, the budgets and the end of a try, in editions 3 and 4.
 
 use pando_protocol::mail::Word;
+use pando_rules_harness::rules::stored::stored;
 
 use super::*;
 use crate::sleep::{answer, finish, holds, mailbox, send};
@@ -239,7 +240,7 @@ fn a_restart_a_start_or_a_changed_spec_ends_the_pause_at_once() {
         for edition in [3, 4] {
             for (keys, failed, starts) in [("", "/t/a", starts_child), (SHARED, "/t", starts_tree)] {
                 let root = format!("edition = {edition}\nname = 't'\n{keys}");
-                let mut world = running(&written(&root, &[("a", ""), ("b", "")]));
+                let mut world = running(&stored(&root, &[("a", ""), ("b", "")]));
                 crash_until_failed(&mut world, "/t/a");
                 remedy(&mut world, &root, failed);
                 world.settle();

@@ -96,7 +96,7 @@ fn each_pool_of_an_update_has_its_own_trial() {
     let version = |name: &str| {
         let own = format!("env.VERSION = '{name}'");
         let pool = format!("{own}\ncount = 2\n{SLEEP}");
-        let root = "edition = 4\nname = 't'\nupdate.at_once = 3";
+        let root = "name = 't'\nupdate.at_once = 3";
         written(root, &[("a", &own), ("b", &pool), ("c", &pool)])
     };
     let mut world = started(&version("old"));
@@ -122,7 +122,7 @@ fn a_stopped_worker_is_no_trial_and_one_that_has_passed_beside_it_is_enough() {
 fn of_the_pools_that_change_at_once_only_those_without_an_awake_worker_wake_one() {
     let version = |name: &str| {
         let pool = format!("count = 2\n{SLEEP}\nupdate = false\nenv.VERSION = '{name}'");
-        written("edition = 4\nname = 't'", &[("a", &pool), ("b", &pool), ("c", &pool)])
+        written("name = 't'", &[("a", &pool), ("b", &pool), ("c", &pool)])
     };
     let mut world = started(&version("old"));
     world.advance(2 * MINUTE);
@@ -146,10 +146,7 @@ fn no_sleeper_of_the_old_version_takes_over_a_trial_that_is_stopped() {
 #[test]
 fn sleepers_do_not_make_their_pool_ready_while_another_worker_starts() {
     let keys = format!("count = 2\n{SLEEP}");
-    let mut world = started(&written(
-        "edition = 4\nname = 't'",
-        &[("w", &keys), ("web", "after = 'w'")],
-    ));
+    let mut world = started(&written("name = 't'", &[("w", &keys), ("web", "after = 'w'")]));
     world.advance(2 * MINUTE);
     let node = world.last("/t/w/0").node.unwrap();
     assert_ne!(world.run("/t/web").unwrap().node, node);
@@ -177,7 +174,7 @@ fn a_spec_renews_the_budget_of_a_worker_unless_only_its_mailbox_changes() {
 fn one_added_worker_is_trial_enough_although_an_old_one_is_awake_too() {
     let version = |count: u32, name: &str| {
         let keys = format!("count = {count}\nmailbox = {{}}\nsleep.keep = 1\nenv.VERSION = '{name}'");
-        written("edition = 4\nname = 't'", &[("w", &keys)])
+        written("name = 't'", &[("w", &keys)])
     };
     let mut world = started(&version(2, "old"));
     world.advance(2 * MINUTE);
@@ -190,7 +187,7 @@ fn one_added_worker_is_trial_enough_although_an_old_one_is_awake_too() {
 fn a_spec_ends_the_backoff_of_a_group_unless_only_a_mailbox_changes() {
     let version = |keys: &str| {
         let worker = format!("backoff = {{ base = '1m', cap = '1m' }}\n{keys}");
-        let root = "edition = 4\nname = 't'\nstrategy = 'one_for_all'";
+        let root = "name = 't'\nstrategy = 'one_for_all'";
         written(root, &[("w", &worker), ("web", "")])
     };
     let mut delayed = started(&version("mailbox = {}"));

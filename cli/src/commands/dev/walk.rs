@@ -8,7 +8,7 @@ use anyhow::Context;
 use pando_protocol::ids::{self, NodeName};
 use pando_protocol::session::NodeRole;
 use pando_protocol::spec::{SupervisorSpec, TreeSpec, Work};
-use pando_protocol::spec_file;
+use pando_protocol::spec_file::{ReadOptions, read_file};
 
 use super::layout::{self, DevLayout};
 use crate::exit::Failure;
@@ -132,15 +132,16 @@ fn nodes(folder: &Path, layout: &DevLayout) -> String {
 /// The shop where it is at hand, else a small tree that needs nothing but a shell.
 fn tree_to_try(folder: &Path) -> Result<(PathBuf, TreeSpec), Failure> {
     let shop = PathBuf::from("examples/shop.toml");
-    if let Ok(spec) = spec_file::read(&shop) {
-        return Ok((shop, spec));
+    let options = ReadOptions::default();
+    if let Ok(sources) = read_file(&shop, &options) {
+        return Ok((shop, sources.spec));
     }
     let file = folder.join("hello.toml");
     fs::write(&file, HELLO)
         .with_context(|| format!("cannot write {}", file.display()))
         .map_err(Failure::failed)?;
-    let spec = spec_file::read(&file).map_err(Failure::failed)?;
-    Ok((file, spec))
+    let sources = read_file(&file, &options).map_err(Failure::failed)?;
+    Ok((file, sources.spec))
 }
 
 fn first_process(at: &ids::Path, supervisor: &SupervisorSpec) -> Option<ids::Path> {
@@ -153,7 +154,6 @@ fn first_process(at: &ids::Path, supervisor: &SupervisorSpec) -> Option<ids::Pat
 }
 
 const HELLO: &str = r#"# A tree to try: a clock that runs until it is killed, and a child that gives up now and then.
-edition = 4
 name = "hello"
 
 [[children]]
@@ -167,6 +167,8 @@ command = ["sh", "-c", "echo working; sleep 20; echo 'enough for now' >&2; exit 
 
 #[cfg(test)]
 mod tests {
+    use pando_protocol::spec_file::read_text;
+
     use super::super::layout::NodePlan;
     use super::*;
 
@@ -190,7 +192,9 @@ mod tests {
             node("n3", voter, 7020),
             node("n4", agent, 7030),
         ];
-        let spec = spec_file::parse("hello.toml", spec_file::Format::Toml, HELLO).unwrap();
+        let spec = read_text("hello.toml", HELLO.as_bytes(), &ReadOptions::default())
+            .unwrap()
+            .spec;
         let layout = DevLayout { nodes };
         let leader = "n1".parse().unwrap();
         let text = compose(

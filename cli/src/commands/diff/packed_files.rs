@@ -21,7 +21,7 @@ pub async fn changed(connection: &Connection, old: &TreeSpec, sources: &SpecSour
     // All children of a tree often get the same folder.
     let mut compared = BTreeMap::new();
     let mut lines: BTreeMap<Path, String> = BTreeMap::new();
-    for (path, process) in sources.bundle.spec.children_with_files() {
+    for (path, process) in sources.spec.children_with_files() {
         for new in process.packages.iter().filter(|package| is_comparable(package)) {
             let mut earlier = before.get(&path).into_iter().flat_map(|process| &process.packages);
             let Some(old) = earlier.find(|old| old.to == new.to && is_comparable(old)) else {

@@ -61,7 +61,7 @@ pub enum Kind {
 impl Draft {
     /// The content of the file.
     pub fn text(&self) -> String {
-        let mut text = format!("edition = 4\nname = {}\n", quoted(&self.name));
+        let mut text = format!("name = {}\n", quoted(&self.name));
         if !self.secrets.is_empty() {
             text += "# `pando apply --var-file FILE` reads these secrets from lines NAME=VALUE.\n";
             for name in &self.secrets {

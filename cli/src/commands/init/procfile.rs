@@ -6,6 +6,7 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
+use pando_protocol::input::{NOT_A_LINE, decode_text};
 
 use super::name::as_name;
 
@@ -50,13 +51,12 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Line>> {
         bytes.len() as u64 <= MAX_BYTES,
         "it is larger than 64 KiB: move long commands into scripts"
     );
-    let text = std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    let text = text.context("it is not UTF-8: save it as UTF-8 text")?;
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let text = decode_text(bytes)?;
     let mut lines = Vec::new();
     let mut ids = BTreeSet::new();
-    for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
+    for (number, line) in (1..).zip(text.lines()) {
         let line = line.trim();
+        ensure!(!line.contains(['\0', '\r']), "line {number} {NOT_A_LINE}");
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
@@ -95,12 +95,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_procfile_may_have_a_byte_order_mark_any_line_ending_comments_and_extra_blanks() {
+    fn a_procfile_may_have_a_byte_order_mark_crlf_comments_and_extra_blanks() {
         let plain = parse(b"web: gunicorn app:app\nmail-worker: ./mail\n").unwrap();
         assert_eq!(plain[0].command, "gunicorn app:app");
         for text in [
             "\u{feff}web: gunicorn app:app\r\n\r\nmail_worker: ./mail\r\n",
-            "# the site\rWeb :\tgunicorn app:app \r  Mail-Worker:./mail",
+            "# the site\nWeb :\tgunicorn app:app \n  Mail-Worker:./mail",
         ] {
             assert_eq!(parse(text.as_bytes()).unwrap(), plain, "{text:?}");
         }
@@ -114,7 +114,8 @@ mod tests {
             ("a_b: x\nA-b: y", "line 2: an earlier line has the name a-b"),
             ("web: a \\\n b", "one line"),
             ("# nothing", "names no process"),
-            ("w\0e\0b\0", "not UTF-8"),
+            ("w\0e\0b\0", "as UTF-8"),
+            ("# the site\rweb: a", "LF or CRLF"),
             (&"#".repeat(70_000), "64 KiB"),
         ] {
             let error = format!("{:#}", parse(text.as_bytes()).unwrap_err());

@@ -5,7 +5,7 @@ use std::path::Path as FilePath;
 use std::sync::Arc;
 
 use anyhow::anyhow;
-use pando_protocol::input::{is_wide_text, without_bom};
+use pando_protocol::input::message_lines;
 use pando_protocol::mail::{Headers, MAX_PAYLOAD, NewMessage};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
@@ -160,7 +160,7 @@ fn read(
     builder: &MessageBuilder,
     out: &Sender<Result<NumberedLine, Failure>>,
 ) {
-    let (start, line_end) = match beginning(&mut source) {
+    let start = match beginning(&mut source) {
         Ok(beginning) => beginning,
         Err(error) => {
             _ = out.blocking_send(Err(content::unreadable(file, &error)));
@@ -169,7 +169,7 @@ fn read(
     };
     let mut source = Cursor::new(start).chain(source);
     for number in 1.. {
-        let line = match next_line(&mut source, line_end) {
+        let line = match next_line(&mut source) {
             Ok(Some(line)) if line.len() > MAX_PAYLOAD => {
                 let too_long = anyhow!(
                     "line {number} of {} has more than the {MAX_PAYLOAD} bytes that a message may have",
@@ -190,37 +190,21 @@ fn read(
     }
 }
 
-/// Reads up to the first LF. Returns those bytes without a byte order mark, and the byte that ends lines in this file.
-fn beginning(source: &mut impl BufRead) -> io::Result<(Vec<u8>, u8)> {
+/// Reads the first line, and returns it without a byte order mark.
+fn beginning(source: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut start = Vec::new();
     source.take(MAX_LINE).read_until(b'\n', &mut start)?;
-    if is_wide_text(&start) {
-        return Err(io::Error::other(
-            "it is UTF-16 or UTF-32: save it as UTF-8, or send it whole with --file",
-        ));
-    }
-    // Some programs on macOS end lines with CR alone.
-    let line_end = if start.contains(&b'\r') && !start.ends_with(b"\n") {
-        b'\r'
-    } else {
-        b'\n'
-    };
-    Ok((without_bom(&start).to_vec(), line_end))
+    message_lines(&start).map(Vec::from).map_err(io::Error::other)
 }
 
 /// The next line without its end. A line that is too long is cut, but remains too long.
-fn next_line(source: &mut impl BufRead, line_end: u8) -> io::Result<Option<Vec<u8>>> {
+fn next_line(source: &mut impl BufRead) -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
-    if source.take(MAX_LINE).read_until(line_end, &mut line)? == 0 {
+    if source.take(MAX_LINE).read_until(b'\n', &mut line)? == 0 {
         return Ok(None);
     }
     line.pop_if(|byte| *byte == b'\n');
     line.pop_if(|byte| *byte == b'\r');
-    if line_end == b'\r' && line.contains(&b'\n') {
-        return Err(io::Error::other(
-            "some of its lines end with CR and others with LF: save it with LF",
-        ));
-    }
     Ok(Some(line))
 }
 
@@ -268,7 +252,7 @@ mod tests {
 
     #[tokio::test]
     async fn line_ends_and_the_byte_order_mark_are_not_part_of_a_message() {
-        for text in ["\u{feff}a\r\n\r\nb\r\n", "a\r\rb\r", "a\n\r\nb"] {
+        for text in ["\u{feff}a\r\n\r\nb\r\n", "a\n\r\nb"] {
             assert_eq!(
                 texts(&batches(text.as_bytes(), 0, None).await.unwrap()),
                 ["a", "", "b"],
@@ -279,9 +263,9 @@ mod tests {
         let largest = "x".repeat(MAX_PAYLOAD);
         let text = format!("\u{feff}{largest}\r\n{largest}\r\n");
         assert!(texts(&batches(text.as_bytes(), 0, None).await.unwrap()) == [largest.as_str(); 2]);
-        for wide in [&b"\xff\xfea\0\n\0"[..], b"a\0\n\0", b"\0a\0b\0\n"] {
+        for wide in [b"\xff\xfea\0\n\0", b"\xfe\xff\0a\0\n"] {
             let refused = batches(wide, 0, None).await.unwrap_err().error.unwrap().to_string();
-            assert!(refused.contains("save it as UTF-8"), "{refused}");
+            assert!(refused.contains("save them as UTF-8"), "{refused}");
         }
     }
 

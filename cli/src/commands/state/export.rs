@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pando_protocol::input::{is_wide_text, without_bom};
+use pando_protocol::input::decode_text;
 use pando_protocol::keyed::{MAX_STATE, check_key};
 use pando_protocol::mail::Payload;
 use serde::Deserialize;
@@ -32,10 +32,8 @@ fn some_length() -> Value {
 
 /// The state of each key. The text has arrays of objects, or objects one after the other, as `jq` prints them.
 pub fn parse(text: &[u8]) -> Result<BTreeMap<String, Payload>, String> {
-    if is_wide_text(text) {
-        return Err("it is not UTF-8: save it as UTF-8 text".into());
-    }
-    let text = without_bom(text);
+    let text = decode_text(text).map_err(|error| error.to_string())?;
+    let text = text.as_bytes();
     let json = Deserializer::from_slice(text);
     let lists: Result<Vec<Vec<Row>>, _> = match text.trim_ascii_start().first() {
         None => return Err("it is empty".into()),

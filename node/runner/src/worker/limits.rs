@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
+use pando_protocol::spec::UNSET_READY_WITHIN;
 use pando_protocol::spec::{Attempts, MailboxSpec, ProcessSpec, Ready, Shutdown};
-use pando_protocol::worker::READY_WITHIN;
 
 /// The limits from a run's spec. The spec may change while the run goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl WorkerLimits {
         Self {
             handling_timeout: mailbox.handling_timeout,
             prefetch: mailbox.prefetch,
-            ready_within: (spec.ready == Ready::Started).then(|| spec.ready_within().unwrap_or(READY_WITHIN)),
+            ready_within: (spec.ready == Ready::Started).then(|| spec.ready_within().unwrap_or(UNSET_READY_WITHIN)),
             is_in_pool: path.index().is_some(),
             suspect_after: mailbox.suspect_after,
             counts_crashes: mailbox.max_crashes.is_some(),

@@ -2,7 +2,7 @@
 
 use pando_node_telemetry::traces::Traces;
 use pando_protocol::mail::{Headers, Readiness, Word};
-use pando_protocol::worker::READY_WITHIN;
+use pando_protocol::spec::UNSET_READY_WITHIN;
 use pando_protocol::worker::{FromWorker, Line, MAX_LINE_TO_WORKER, ToWorker};
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
@@ -102,7 +102,7 @@ fn limits(handling_timeout: Duration) -> WorkerLimits {
         has_endless_grace: false,
         handling_timeout,
         prefetch: 10_000,
-        ready_within: Some(READY_WITHIN),
+        ready_within: Some(UNSET_READY_WITHIN),
         suspect_after: 5,
         counts_crashes: true,
         max_attempts: pando_protocol::spec::Attempts::Limited(3),

@@ -6,7 +6,7 @@ use super::super::document::{Element, ElementValue};
 use super::super::keys::{self, FileKeys, SpecKey};
 use super::super::mistake::RawMistake;
 use super::super::scan::{Exclusion, names_in};
-use super::super::sources::ResolvedEntry;
+use super::super::sources::{FileSources, ResolvedEntry};
 use super::super::values::SpecReader;
 use crate::types::checksum::Checksum;
 use crate::types::input::{PathMistake, misleading_path};
@@ -51,7 +51,7 @@ impl SpecReader<'_> {
                 continue;
             };
             // A whole project is sent in the same form, whether a supervisor or a child names it.
-            let always_packs = is_shared || (entry.keep_links && self.edition >= Some(4));
+            let always_packs = is_shared || entry.keep_links;
             let entry = FileKeys { always_packs, ..entry };
             let resolved = self.resolve_file(&entry, files.len());
             let Some(ResolvedEntry { files: more, package }) = self.unless_refused(item, &entry, resolved) else {
@@ -265,6 +265,27 @@ impl SpecReader<'_> {
             .or(pattern)
             .unwrap_or("relative paths begin in the folder of the spec");
         Err(EntryError::MissingFile(format!("there is no file {path:?} ({why})")))
+    }
+}
+
+/// Finds each `env_file` at and below a member. This comes before the key `files` is read, because a package holds the
+/// modes of its files, and serves all children of its supervisor.
+pub(super) fn make_variable_files_private(member: &Element, sources: &mut FileSources) {
+    let ElementValue::Table(entries) = &member.value else {
+        return;
+    };
+    for entry in entries {
+        let items = match &entry.element.value {
+            ElementValue::Array(items) => items.as_slice(),
+            _ => std::slice::from_ref(&entry.element),
+        };
+        for item in items {
+            match (entry.key.as_str(), &item.value) {
+                ("env_file", ElementValue::Text(path)) => sources.make_private(path),
+                ("children", _) => make_variable_files_private(item, sources),
+                _ => {}
+            }
+        }
     }
 }
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use super::super::defaults;
 use super::super::document::{Element, ElementValue, KeyValue};
 use super::super::keys::{self, AliveKeys, MemberKeys, ReadyKeys};
 use super::super::values::{SpecReader, TableEntries};
-use super::edition_4;
 use crate::types::spec::{CheckHeaders, LivenessCheck, LivenessSpec, NetworkCheck, Ready, ReadyOptions, Recheck};
 
 impl SpecReader<'_> {
@@ -34,9 +34,9 @@ impl SpecReader<'_> {
             return Some(());
         }
         let entry = self.only_check(element, fields, "ready", earlier)?;
-        let repeats_by_default = self.edition >= Some(4) && entry.key == "http" && fields.get("every").is_none();
+        let repeats_by_default = entry.key == "http" && fields.get("every").is_none();
         let every = if repeats_by_default {
-            Some(edition_4::READY_EVERY)
+            Some(defaults::READY_EVERY)
         } else {
             every
         };

@@ -53,7 +53,7 @@ impl SpecReader<'_> {
         if parsed.digest.zip(entry.digest).is_some_and(|(one, other)| one != other) {
             return Err("the name and the key digest give different digests: remove one".into());
         }
-        if entry.pieces.is_none() && !self.sources.may_pack {
+        if entry.pieces.is_none() && self.sources.folder.is_none() {
             return Err(format!(
                 "only `pando apply` can pull {name:?}, because nodes use no registry: apply the spec with it, or name the \
                  image as `pando spec` prints it"

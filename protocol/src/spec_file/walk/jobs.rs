@@ -90,9 +90,6 @@ impl SpecReader<'_> {
             Some(Attempts::Unlimited) => (0, true),
             None => (0, false),
         };
-        if retries > 0 || retries_forever {
-            member.backoff = self.job_backoff_by_edition(member.backoff, fields);
-        }
         let schedule = cron.map(|_| keys.schedule);
         let timeout = keys.timeout;
         member.process.job = Some(Box::new(JobSpec {

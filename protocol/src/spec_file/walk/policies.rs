@@ -2,29 +2,34 @@
 
 use std::collections::BTreeSet;
 
+use super::super::defaults;
 use super::super::document::{Element, ElementValue};
 use super::super::keys::{self, MemberKeys, UpdateChoice};
 use super::super::values::SpecReader;
 use crate::types::ids::Path;
-use crate::types::spec::{MAX_EXTRA, MIN_BACKOFF, Recover, RecoverPace, TreePolicies, UpdatePolicy};
+use crate::types::spec::{MAX_EXTRA, MIN_BACKOFF, Otherwise, Recover, TreePolicies};
 
 impl SpecReader<'_> {
     pub fn update(&mut self, element: &Element) -> Option<UpdateChoice> {
         match element.value {
             ElementValue::Boolean(false) => return Some(UpdateChoice::Off),
-            ElementValue::Boolean(true) => return Some(UpdateChoice::Rolling(UpdatePolicy::default())),
+            ElementValue::Boolean(true) => return Some(UpdateChoice::Rolling(defaults::update())),
             _ => {}
         }
         let expected = "a table such as { at_once = 1, healthy_for = \"10s\" }, {} for the defaults, or false";
-        self.subtable(element, "update", keys::UPDATE, expected)
-            .map(|(policy, _)| UpdateChoice::Rolling(policy))
+        let (mut policy, fields) = self.subtable_over(defaults::update(), element, "update", keys::UPDATE, expected)?;
+        let must_halt = fields.get("otherwise").is_some() && policy.otherwise == Otherwise::Halt;
+        if must_halt && fields.get("resume").is_none() {
+            policy.resume = false;
+        }
+        Some(UpdateChoice::Rolling(policy))
     }
 
     pub fn recover(&mut self, element: &Element) -> Option<Recover> {
         const EXPECTED: &str = "a table such as { base = \"5s\", cap = \"1m\" }, {} for the defaults, or \"never\"";
         match &element.value {
             ElementValue::Boolean(false) => return Some(Recover::Never),
-            ElementValue::Boolean(true) => return Some(Recover::After(RecoverPace::default())),
+            ElementValue::Boolean(true) => return Some(Recover::After(defaults::recovery())),
             ElementValue::Text(word) if word == "never" => return Some(Recover::Never),
             ElementValue::Text(word) => {
                 self.unknown_word(element, word, std::iter::once("never"), EXPECTED);
@@ -32,7 +37,8 @@ impl SpecReader<'_> {
             }
             _ => {}
         }
-        let (mut pace, fields) = self.subtable(element, "recover", keys::RECOVER, EXPECTED)?;
+        let (mut pace, fields) =
+            self.subtable_over(defaults::recovery(), element, "recover", keys::RECOVER, EXPECTED)?;
         // A default gives way to the value that is written.
         if fields.get("cap").is_none() {
             pace.cap = pace.cap.max(pace.base);
@@ -102,8 +108,8 @@ impl SpecReader<'_> {
     }
 }
 
-/// Drops each `update = false` and `recover = "never"` that overrides nothing. The spec then equals one without them,
-/// which older clusters can read too.
+/// Drops each `update = false` and `recover = "never"` that overrides nothing. The spec then equals a stored one in
+/// which these keys are not set.
 pub(super) fn drop_idle_refusals(policies: &mut TreePolicies) {
     let written = policies.clone();
     policies

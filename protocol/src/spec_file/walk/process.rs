@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::super::defaults;
 use super::super::document::{Element, ElementValue};
 use super::super::keys;
 use super::super::values::SpecReader;
@@ -15,7 +16,7 @@ use crate::types::spelling::is_one_typo_from;
 /// Spec keys that are always allowed as names of environment variables.
 ///
 /// Normally, a spec key with a non-string value inside `env` is reported as being in the wrong table. These keys
-/// are exempt because they were added in later releases, and older specs may use them as variable names.
+/// are exempt, because the manual allows such values for variables of these names.
 const KEYS_THAT_MAY_BE_VARIABLES: [&str; 15] = [
     "edition",
     "log_size",
@@ -204,8 +205,12 @@ impl SpecReader<'_> {
 
     pub fn mailbox(&mut self, element: &Element) -> Option<MailboxSpec> {
         let expected = "a table such as { max_attempts = 3 }";
-        let (mailbox, fields) = self.subtable(element, "mailbox", keys::MAILBOX, expected)?;
-        Some(self.mailbox_by_edition(mailbox, fields))
+        let usual = MailboxSpec::with_long_retries();
+        let (mut mailbox, fields) = self.subtable_over(usual, element, "mailbox", keys::MAILBOX, expected)?;
+        if fields.get("finish_within").is_none() {
+            mailbox.finish_within = defaults::finish_within(&mailbox);
+        }
+        Some(mailbox)
     }
 
     /// Reads `max_crashes`. The value `"unlimited"` leaves it unset.

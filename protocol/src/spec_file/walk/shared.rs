@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use super::super::defaults;
 use super::super::document::ElementValue;
 use super::super::keys::MemberKeys;
 use super::super::values::{SpecReader, TableEntries};
-use super::defaults::SPEC_BYTES;
+use super::inheritance::SPEC_BYTES;
 use crate::types::checksum::Checksum;
 use crate::types::codec;
 use crate::types::spec::{Confine, ProcessSpec};
@@ -39,12 +40,11 @@ impl SpecReader<'_> {
         }
     }
 
-    /// A container inherits no confinement, neither from a supervisor nor from the edition.
+    /// A container inherits no confinement, and has none by default.
     fn inherit_confinement(&self, member: &mut MemberKeys) {
         let of_supervisor = self.shared.as_ref().and_then(|shared| shared.confine);
-        let of_edition = (self.edition >= Some(4)).then_some(Confine::IfPossible);
         if member.supervises || !member.has_image {
-            member.confine = member.confine.or(of_supervisor).or(of_edition);
+            member.confine = member.confine.or(of_supervisor).or(Some(defaults::CONFINE));
         }
         member.process.confine = member.confine.unwrap_or_default();
     }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
+use super::super::defaults;
+use super::policies::TreeContext;
 use crate::types::checksum::Checksum;
 use crate::types::deploy::HIDDEN;
 use crate::types::ids::Path;
@@ -11,8 +13,8 @@ use crate::types::package::{Image, Package, PackageKind};
 use crate::types::signal::Signal;
 use crate::types::spec::{
     Attempts, Backoff, CheckHeaders, ChildSpec, Command, Confine, ExitMatch, Intensity, LivenessCheck, MailboxSpec,
-    NetworkCheck, OnDisconnect, Pool, ProcessSpec, Ready, Recover, Restart, ScheduleSpec, ServiceSpec, Shutdown,
-    SleepSpec, Strategy, SupervisorSpec, TreePolicies, TreeSpec, UpdatePolicy, Work, Written,
+    NetworkCheck, OnDisconnect, Pool, ProcessSpec, Ready, Restart, ScheduleSpec, ServiceSpec, Shutdown, SleepSpec,
+    Strategy, SupervisorSpec, TreeSpec, UNSET_READY_WITHIN, Work, Written,
 };
 
 /// Keys with their values, in the order in which they are written.
@@ -21,14 +23,15 @@ pub(super) type Keys = Vec<(&'static str, Value)>;
 /// The keys of the root and of all children, in tree order. `children` and keys with their default are left out.
 pub(super) fn keys_of_all(spec: &TreeSpec) -> Vec<(Path, Keys)> {
     let root = Path::root(&spec.name);
+    let tree = TreeContext::of(spec);
     let of_root = [
         vec![("name", json!(spec.name))],
         supervisor(&spec.root),
-        policies(&spec.policies, &root),
+        tree.policies(&root, None),
     ]
     .concat();
     let of_children = spec.children().into_iter().map(|(path, one)| {
-        let keys = [child(one, &spec.policies, &path), policies(&spec.policies, &path)].concat();
+        let keys = [child(one, &tree, &path), tree.policies(&path, Some(&one.work))].concat();
         (path, keys)
     });
     let all = std::iter::once((root, of_root)).chain(of_children);
@@ -37,11 +40,11 @@ pub(super) fn keys_of_all(spec: &TreeSpec) -> Vec<(Path, Keys)> {
 }
 
 /// The keys whose values differ from those of the default.
-fn changed(keys: Keys, defaults: &Keys) -> Keys {
+pub(super) fn changed(keys: Keys, defaults: &Keys) -> Keys {
     keys.into_iter().filter(|key| !defaults.contains(key)).collect()
 }
 
-fn table(keys: Keys) -> Value {
+pub(super) fn table(keys: Keys) -> Value {
     keys.into_iter()
         .filter(|(_, value)| !value.is_null())
         .map(|(key, value)| (key.to_owned(), value))
@@ -55,7 +58,7 @@ fn some(value: Value) -> Value {
 }
 
 /// The word of a variant in a spec: `OneForOne` becomes `one_for_one`.
-fn word(variant: impl std::fmt::Debug) -> Value {
+pub(super) fn word(variant: impl std::fmt::Debug) -> Value {
     let mut word = String::new();
     for c in format!("{variant:?}").chars() {
         word.extend((c.is_ascii_uppercase() && !word.is_empty()).then_some('_'));
@@ -64,7 +67,7 @@ fn word(variant: impl std::fmt::Debug) -> Value {
     word.into()
 }
 
-fn texts(all: impl IntoIterator<Item = impl ToString>) -> Value {
+pub(super) fn texts(all: impl IntoIterator<Item = impl ToString>) -> Value {
     some(all.into_iter().map(|one| one.to_string()).collect())
 }
 
@@ -80,7 +83,7 @@ fn headers(all: &CheckHeaders) -> Value {
     some(all.iter().map(|(name, value)| (name.clone(), secret(value))).collect())
 }
 
-fn time(time: Duration) -> Value {
+pub(super) fn time(time: Duration) -> Value {
     match time.as_nanos() {
         0 => "0s".into(),
         nanos if nanos.is_multiple_of(1_000_000) => Written(time).to_string().into(),
@@ -145,64 +148,7 @@ fn supervisor(spec: &SupervisorSpec) -> Keys {
     changed(keys, &defaults)
 }
 
-fn policies(
-    TreePolicies {
-        update,
-        after,
-        when_spent,
-        recover,
-        no_update,
-        schedules: _,
-    }: &TreePolicies,
-    at: &Path,
-) -> Keys {
-    let pace = |UpdatePolicy {
-                    at_once,
-                    healthy_for,
-                    within,
-                    otherwise,
-                    extra,
-                    resume,
-                }: UpdatePolicy| {
-        let times = [("healthy_for", time(healthy_for)), ("within", time(within))];
-        [
-            ("at_once", at_once.into()),
-            ("otherwise", word(otherwise)),
-            ("extra", extra.into()),
-            ("resume", resume.into()),
-        ]
-        .into_iter()
-        .chain(times)
-        .collect()
-    };
-    let update = update
-        .get(at)
-        .map(|policy| table(changed(pace(*policy), &pace(UpdatePolicy::default()))));
-    let update = if no_update.contains(at) {
-        Some(false.into())
-    } else {
-        update
-    };
-    let recover = recover.get(at).map(|policy| match policy {
-        Recover::Never => "never".into(),
-        Recover::After(pace) => {
-            let mut keys =
-                json!({ "base": time(pace.base), "cap": time(pace.cap), "healthy_for": time(pace.healthy_for) });
-            if pace.one_start {
-                keys["one_start"] = true.into();
-            }
-            keys
-        }
-    });
-    vec![
-        ("update", update.into()),
-        ("after", texts(after.get(at).into_iter().flatten())),
-        ("when_spent", when_spent.get(at).map(word).into()),
-        ("recover", recover.into()),
-    ]
-}
-
-fn child(child: &ChildSpec, policies: &TreePolicies, at: &Path) -> Keys {
+fn child(child: &ChildSpec, tree: &TreeContext<'_>, at: &Path) -> Keys {
     let ChildSpec {
         id,
         restart,
@@ -210,11 +156,17 @@ fn child(child: &ChildSpec, policies: &TreePolicies, at: &Path) -> Keys {
         significant,
         work,
     } = child;
-    let schedules = policies.schedules.get(at).map_or(&[][..], Vec::as_slice);
+    let process = |spec| process(spec, tree, at, matches!(work, Work::Process(_)));
+    let usual_backoff = match work {
+        Work::Process(spec) | Work::Pool(Pool { process: spec, .. }) => {
+            defaults::backoff(spec, Backoff::default(), |_| false)
+        }
+        Work::Supervisor(_) => Backoff::default(),
+    };
     let (of_work, usual_restart) = match work {
         Work::Supervisor(spec) => (supervisor(spec), Restart::Permanent),
-        Work::Process(spec) if spec.job.is_some() => (process(spec, schedules), Restart::Temporary),
-        Work::Process(spec) => (process(spec, schedules), Restart::Permanent),
+        Work::Process(spec) if spec.job.is_some() => (process(spec), Restart::Temporary),
+        Work::Process(spec) => (process(spec), Restart::Permanent),
         Work::Pool(Pool {
             count,
             intensity: budget,
@@ -230,7 +182,7 @@ fn child(child: &ChildSpec, policies: &TreePolicies, at: &Path) -> Keys {
                 "intensity",
                 (*budget != Intensity::default()).then(|| intensity(*budget)).into(),
             );
-            ([process(spec, schedules), vec![size, budget]].concat(), usual_restart)
+            ([process(spec), vec![size, budget]].concat(), usual_restart)
         }
     };
     let delays = |Backoff {
@@ -242,21 +194,29 @@ fn child(child: &ChildSpec, policies: &TreePolicies, at: &Path) -> Keys {
                   }: Backoff| json!({ "base": time(base), "cap": time(cap), "factor": factor, "jitter": jitter, "reset_after": time(reset_after) });
     let own = vec![
         ("restart", (*restart != usual_restart).then(|| word(restart)).into()),
-        (
-            "backoff",
-            (*backoff != Backoff::default()).then(|| delays(*backoff)).into(),
-        ),
+        ("backoff", (*backoff != usual_backoff).then(|| delays(*backoff)).into()),
         ("significant", significant.then_some(true).into()),
     ];
     [vec![("id", json!(id))], of_work, own].concat()
 }
 
-fn process(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
-    let plain = ProcessSpec::new(Command {
+/// `is_single` says that the process is not that of a pool.
+fn process(spec: &ProcessSpec, tree: &TreeContext<'_>, at: &Path, is_single: bool) -> Keys {
+    let mut plain = ProcessSpec::new(Command {
         program: String::new(),
         args: Vec::new(),
     });
-    changed(all_keys(spec, schedules), &all_keys(&plain, &[]))
+    plain.on_disconnect = defaults::on_disconnect(spec, tree.is_bound(at));
+    if spec.image.is_none() {
+        plain.confine = defaults::CONFINE;
+    }
+    let mut usual = all_keys(&plain, &[]);
+    if defaults::retries_forever(spec, is_single && tree.is_awaited(at)) {
+        usual.push(("retries", attempts(Attempts::Unlimited)));
+    } else {
+        usual.push(("retries", 0.into()));
+    }
+    changed(all_keys(spec, tree.schedules(at)), &usual)
 }
 
 fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
@@ -421,12 +381,15 @@ fn all_keys(spec: &ProcessSpec, schedules: &[ScheduleSpec]) -> Keys {
                 .as_ref()
                 .map_or_else(|| vec![("job", true.into())], schedule),
         );
-        let retries = match job.retries {
-            _ if job.retries_forever => attempts(Attempts::Unlimited),
-            0 => Value::Null,
-            most => most.into(),
+        let retries = if job.retries_forever {
+            Attempts::Unlimited
+        } else {
+            Attempts::Limited(job.retries)
         };
-        keys.extend([("timeout", job.timeout.map(time).into()), ("retries", retries)]);
+        keys.extend([
+            ("timeout", job.timeout.map(time).into()),
+            ("retries", attempts(retries)),
+        ]);
     }
     keys
 }
@@ -529,7 +492,11 @@ fn network_check(
 
 fn ready(spec: &ProcessSpec) -> Option<Value> {
     let (check, interval) = match &spec.ready {
-        Ready::Started => return spec.ready_within().map(|within| json!({ "within": time(within) })),
+        Ready::Started => {
+            let within = spec.ready_within().unwrap_or(UNSET_READY_WITHIN);
+            let is_unusual = spec.mailbox.is_some() && within != defaults::READY_WITHIN;
+            return is_unusual.then(|| json!({ "within": time(within) }));
+        }
         Ready::Notify { .. } => (("notify", true.into()), None),
         Ready::Exec {
             command: probe,
@@ -539,12 +506,17 @@ fn ready(spec: &ProcessSpec) -> Option<Value> {
         Ready::Network { check, interval, .. } => (network_check(check), Some(*interval)),
     };
     let options = &spec.checks().ready;
+    let every = match options.recheck {
+        Some(again) => time(again.every),
+        None if check.0 == "http" => "never".into(),
+        None => Value::Null,
+    };
     Some(table(vec![
         check,
         ("within", spec.ready.within().map(time).into()),
         ("interval", interval.map(time).into()),
         ("timeout", options.timeout.map(time).into()),
-        ("every", options.recheck.map(|again| time(again.every)).into()),
+        ("every", every),
         ("failures", options.recheck.map(|again| again.failures).into()),
         ("headers", headers(&options.headers)),
         ("accept_4xx", if options.accept_4xx { true.into() } else { Value::Null }),
@@ -593,7 +565,10 @@ fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
         } = *mailbox;
         vec![
             ("max_attempts", attempts(max_attempts)),
-            ("max_crashes", max_crashes.into()),
+            (
+                "max_crashes",
+                attempts(max_crashes.map_or(Attempts::Unlimited, Attempts::Limited)),
+            ),
             ("retry_delay", time(retry_delay)),
             ("handling_timeout", time(handling_timeout)),
             ("finish_within", time(finish_within)),
@@ -612,13 +587,11 @@ fn mailbox_table(mailbox: &MailboxSpec, schedules: &[ScheduleSpec]) -> Value {
         ]
     };
     let schedules = ("schedule", some(schedules.iter().map(schedule).map(table).collect()));
-    let mut defaults = keys(&MailboxSpec::default());
-    if mailbox.max_crashes.is_some() {
-        // The author probably uses a newer edition, so a value that is a default only in edition 1 is written out.
-        let newer = keys(&MailboxSpec::of_edition_2());
-        defaults.retain(|default| newer.contains(default));
-    }
-    table([changed(keys(mailbox), &defaults), vec![schedules]].concat())
+    let usual = MailboxSpec {
+        finish_within: defaults::finish_within(mailbox),
+        ..MailboxSpec::with_long_retries()
+    };
+    table([changed(keys(mailbox), &keys(&usual)), vec![schedules]].concat())
 }
 
 fn sleep(SleepSpec { after, keep }: SleepSpec) -> Value {

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::{Command, NamedPort, ProcessSpec, Ready};
 use crate::types::codec::table as added;
 
+/// The time in which a worker must connect if its stored spec has no `ready.within`.
+pub const UNSET_READY_WITHIN: Duration = Duration::from_secs(10);
+
 /// How a ready process is checked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LivenessSpec {
@@ -60,7 +63,7 @@ pub struct ReadyOptions {
     pub timeout: Option<Duration>,
     /// Set if the check goes on after the child is ready.
     pub recheck: Option<Recheck>,
-    /// The time in which a worker without a readiness check must connect. `None` means 10 s.
+    /// The time in which a worker without a readiness check must connect. `None` means [`UNSET_READY_WITHIN`].
     #[serde(default, with = "added::WorkerReadyWithin")]
     pub within: Option<Duration>,
     /// Whether `ready.http` also passes with a status from 400 to 499.

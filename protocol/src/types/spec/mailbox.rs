@@ -39,10 +39,10 @@ pub fn check_key(key: &str) -> Result<(), String> {
 /// The mailbox of a worker or pool. See `docs/design.md#mailboxes`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MailboxSpec {
-    /// The number of charged attempts after which a message becomes a dead letter. Default 3.
+    /// The number of charged attempts after which a message becomes a dead letter.
     pub max_attempts: Attempts,
     /// How long a message waits after a charged attempt. The delay doubles with each attempt, up to 64 times this
-    /// value, and jitter adds up to a quarter. Default zero.
+    /// value, and jitter adds up to a quarter.
     pub retry_delay: Duration,
     /// How long a worker may go without progress on a started message before it is killed. It is also killed if it
     /// holds messages for this long and starts none. Default 30 s.
@@ -57,13 +57,13 @@ pub struct MailboxSpec {
     /// The number of different messages in a row on which a worker must crash or fail to count as sick. Pando then
     /// blames the worker and not the messages. Default 5.
     pub suspect_after: u32,
-    /// A message becomes a dead letter after this many nodes were lost while they handled it. Default 2.
+    /// A message becomes a dead letter after this many nodes were lost while they handled it.
     pub max_node_losses: u32,
     /// Whether a dead letter blocks the later messages with its key, until it is redriven or purged. Default false.
     #[serde(default, with = "added::HoldFailedKeys")]
     pub hold_failed_keys: bool,
     /// The number of crashes and hangs after which a message becomes a dead letter. If this is set, they skip the
-    /// `retry_delay`. Default `None`.
+    /// `retry_delay`.
     #[serde(default, with = "added::MaxCrashesKey")]
     pub max_crashes: Option<u32>,
     /// How long the mailbox keeps a message that is done or cancelled, with its reply, if it has room. Default zero.
@@ -72,7 +72,7 @@ pub struct MailboxSpec {
     /// The mailbox that gets a notice for each dead letter. Default `None`.
     #[serde(default, with = "added::OnDeadLetterKey")]
     pub on_dead_letter: Option<Path>,
-    /// How long a worker may take to finish its messages before a planned stop sends the stop signal. Default zero.
+    /// How long a worker may take to finish its messages before a planned stop sends the stop signal.
     #[serde(default, with = "added::FinishWithinKey")]
     pub finish_within: Duration,
     /// The most messages that all workers together get. Default `None`.
@@ -126,9 +126,9 @@ impl Default for MailboxSpec {
 }
 
 impl MailboxSpec {
-    /// The defaults of a spec with `edition = 2`. The retries of a message last for about two hours, and no delay
+    /// The retry keys that a spec file gets by default. The retries of a message last for about two hours, and no delay
     /// exceeds 80 s.
-    pub fn of_edition_2() -> Self {
+    pub fn with_long_retries() -> Self {
         Self {
             max_attempts: Attempts::Limited(100),
             retry_delay: Duration::from_secs(1),

@@ -1,8 +1,7 @@
 //! Defines the spec keys `update`, `after`, `when_spent` and `recover`.
 //! Each covers the member that has it and everything below that member.
 //!
-//! Only voters need these keys, so they are stored outside the process spec. An agent receives only process specs. So
-//! even an older agent that does not know these keys can run the children that use them.
+//! Only voters need these keys, so they are stored outside the process spec. An agent receives only process specs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -212,9 +211,12 @@ impl TreePolicies {
 
     /// Whether `update = false` is the nearest value at or above the member at `path`.
     pub fn turns_update_off(&self, path: &Path) -> bool {
-        !self.no_update.is_empty()
-            && self.update_of(path).is_none()
-            && upwards(path).any(|at| self.no_update.contains(&at))
+        !self.no_update.is_empty() && self.update_of(path).is_none() && self.decides_update(path)
+    }
+
+    /// Whether the member at `path`, or a supervisor above it, has the key `update` with any value.
+    pub fn decides_update(&self, path: &Path) -> bool {
+        upwards(path).any(|at| self.update.contains_key(&at) || self.no_update.contains(&at))
     }
 
     /// The times with which the member at `path` recovers. It is `None` if the member stays down after a failure.

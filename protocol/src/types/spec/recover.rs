@@ -24,9 +24,9 @@ pub enum Recover {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RecoverPace {
-    /// The first pause. Each failed try doubles it. Default 5 s.
+    /// The first pause. Each failed try doubles it.
     pub base: Duration,
-    /// The longest pause. Default one minute.
+    /// The longest pause.
     pub cap: Duration,
     /// A try has succeeded once the process that caused the failure has been healthy for this long. Default 30 s.
     pub healthy_for: Duration,

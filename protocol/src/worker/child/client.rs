@@ -80,8 +80,8 @@ impl NodeClient {
                 .filter(|value| !value.is_empty())
                 .ok_or_else(|| {
                     ErrorKind::Unavailable.because(format!(
-                    "{name} is not set: run this program as a child of a Pando node, and upgrade the node if it is one"
-                ))
+                        "{name} is not set: run this program as a child of a Pando node"
+                    ))
                 })
         };
         let socket = read(SOCKET_VARIABLE)?;

@@ -13,7 +13,7 @@ use pando_tests::wait::{wait_until, wait_until_blocking};
 use serde_json::{Value, json};
 
 use super::super::answers::Answers;
-use super::super::archive::{shown, shown_row, shown_spec};
+use super::super::archive::{shown, shown_row};
 use super::super::dev_cluster::DevCluster;
 use super::super::fourth::homes::{assert_runs_on, home, move_files, restore_folder, runs_in};
 use super::super::rows::{assert_holds, text_of, without};
@@ -83,7 +83,7 @@ pub async fn assert_go_on(cluster: &DevCluster<'_>, set: &str) {
 async fn assert_removed_children_return(cluster: &DevCluster<'_>, set: &str) {
     let kept = kept_folder(&cluster.data, set);
     assert_eq!(runs_in(&kept), 1);
-    let mut spec = shown_spec(cluster.folder, &format!("/left-{set}"));
+    let mut spec = cluster.pando(&format!("spec left-{set}")).stdout;
     for (name, _) in REMOVED {
         spec += &format!(
             "[[children]]\nid = '{name}'\nplace.stay = true\ncommand = ['sh', '-c', 'echo >> rows; exec sleep infinity']\n"

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::super::answers::{Answers, mailbox};
-use super::super::archive::{shown, shown_rows, shown_spec};
+use super::super::archive::{shown, shown_rows};
 use super::super::dev_cluster::{DevCluster, get};
 use super::super::rows::{assert_holds, text_of};
 use super::SETS;
@@ -76,7 +76,12 @@ async fn assert_owed_notice_arrives(cluster: &DevCluster<'_>, set: &str) {
 
 async fn assert_new_version_ends_only_the_ordinary_delay(cluster: &DevCluster<'_>, set: &str) {
     let renewed = format!("/results-{set}/renewed");
-    cluster.apply(&shown_spec(cluster.folder, &format!("/results-{set}")).replace("\"one\"", "\"two\""));
+    cluster.apply(
+        &cluster
+            .pando(&format!("spec results-{set}"))
+            .stdout
+            .replace("\"one\"", "\"two\""),
+    );
     let look = async || mailbox(&cluster.client, &renewed).await;
     let now = wait_until("the retry", SOON, look, |row| row["done"] == 1).await;
     assert_holds(&renewed, &now, &json!({ "waiting": 1, "delayed": 1 }));

@@ -1,4 +1,4 @@
-//! Simulates a whole application with the defaults of edition 4.
+//! Simulates a whole application with the defaults.
 //! It has a database that stays, a migration, a web pool, a pool of queue workers and a cron job.
 //! Its programs need their dependencies to get ready, and exit if one goes away.
 
@@ -34,7 +34,7 @@ fn spec(version: &str, sleep: &str) -> TreeSpec {
     let env = format!("env.VERSION = '{version}'");
     let pool = format!("{env}\ncount = 2\nafter = ['db', 'migrate']");
     written(
-        "edition = 4\nname = 'site'",
+        "name = 'site'",
         &[
             (
                 "db",

@@ -1,4 +1,4 @@
-//! Adds `recover`, `update = false` and the keys of edition 4 to the specs of the other random command sequences.
+//! Adds `recover`, `update = false` and the keys that resume failed work to the specs of the other random command sequences.
 
 use std::sync::Arc;
 
@@ -70,11 +70,11 @@ pub(super) fn draw_keys(rng: &mut SeededRng, spec: &mut TreeSpec) {
         spec.policies.recover.insert(path, policy);
     }
     if rng.once_in(2) {
-        add_keys_of_edition_4(spec);
+        add_resuming_keys(spec);
     }
 }
 
-fn add_keys_of_edition_4(spec: &mut TreeSpec) {
+fn add_resuming_keys(spec: &mut TreeSpec) {
     for policy in spec.policies.recover.values_mut() {
         if let Recover::After(pace) = policy {
             pace.one_start = true;

@@ -8,7 +8,7 @@ use pando_protocol::spec::{
     AutoShutdown, Backoff, ChildSpec, Command, Intensity, ProcessSpec, Restart, Strategy, SupervisorSpec, TreeSpec,
     Work,
 };
-use pando_protocol::spec_file::{self, Format};
+use pando_protocol::spec_file::{ReadOptions, SpecFileError, read_text};
 
 /// A tree: a root with these children.
 pub fn tree(name: &str, edit: impl FnOnce(&mut SupervisorSpec), children: Vec<ChildSpec>) -> TreeSpec {
@@ -19,11 +19,25 @@ pub fn tree(name: &str, edit: impl FnOnce(&mut SupervisorSpec), children: Vec<Ch
 
 /// A tree from TOML: the keys of its root, then the id and the further keys of each process.
 pub fn written(root: &str, children: &[(&str, &str)]) -> TreeSpec {
+    spec_of(&text_of(root, children))
+}
+
+/// The TOML of [`written`].
+pub fn text_of(root: &str, children: &[(&str, &str)]) -> String {
     let children = children
         .iter()
         .map(|(id, keys)| format!("\n[[children]]\nid = '{id}'\ncommand = ['true']\n{keys}"));
-    let text = root.to_owned() + &children.collect::<String>();
-    spec_file::parse("spec.toml", Format::Toml, &text).unwrap_or_else(|error| panic!("{error}"))
+    root.to_owned() + &children.collect::<String>()
+}
+
+/// A tree from its TOML or JSON.
+pub fn spec_of(text: &str) -> TreeSpec {
+    parse_spec(text).unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// A tree from its TOML or JSON, or the mistakes in that text.
+pub fn parse_spec(text: &str) -> Result<TreeSpec, SpecFileError> {
+    read_text("spec", text.as_bytes(), &ReadOptions::default()).map(|sources| sources.spec)
 }
 
 /// A process.

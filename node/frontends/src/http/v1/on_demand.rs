@@ -76,8 +76,7 @@ async fn start_task(request: ApiRequest, body: Body) -> ApiResult {
         spec_file::read_task(&tree, from_json(&text)?, time.unwrap_or(ABANDON_AFTER), None)
             .map_err(|why| HttpErrorKind::BadSpec.because(why))
     };
-    let mut spec = request.api.in_read_queue(read).await??.spec;
-    super::specs::fit_to_rules(&request, &mut spec).await?;
+    let spec = request.api.in_read_queue(read).await??.spec;
     await_downloads(&request, &spec).await?;
     changed(&request, Change::Apply(spec)).await
 }

@@ -117,11 +117,9 @@ async fn send_message(request: ApiRequest, body: Body) -> ApiResult {
 )]
 async fn send_lines(request: ApiRequest, body: Body) -> ApiResult {
     let (text, _reserved) = request.body(body, MAX_BATCH_BYTES).await?;
-    if input::is_wide_text(&text) {
-        return Err(HttpErrorKind::BadMessage.because("the body looks like UTF-16 or UTF-32: send the lines as UTF-8"));
-    }
     let UniqueParams { unique } = request.params()?;
-    let lines = input::without_bom(&text)
+    let lines = input::message_lines(&text)
+        .map_err(|why| HttpErrorKind::BadMessage.because(why))?
         .split_inclusive(|byte| *byte == b'\n')
         .map(|line| {
             let line = line.strip_suffix(b"\n").unwrap_or(line);

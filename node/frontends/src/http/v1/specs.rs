@@ -1,12 +1,11 @@
 //! Applies, reverts and deletes trees.
 
 use axum::body::Body;
-use pando_protocol::added::IMAGE_SIGNALS;
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::json::DifferenceJson;
 use pando_protocol::mail::Leftover;
-use pando_protocol::message::{Call, Change, Found, Freshness, Query};
-use pando_protocol::spec::TreeSpec;
+use pando_protocol::message::{Call, Change, Freshness, Query};
+use pando_protocol::spec_file::ReadOptions;
 use pando_protocol::view::SpecRow;
 use pando_protocol::{sentences, spec_file};
 use serde::{Deserialize, Serialize};
@@ -74,17 +73,17 @@ async fn apply(request: ApiRequest, body: Body) -> ApiResult {
         freshness: Freshness::Stale,
     })?;
     let (text, _reserved) = request.body(body, spec_file::MAX_FILE as usize).await?;
-    let mut spec = request
+    let spec = request
         .api
-        .in_read_queue(move || spec_file::read_from("spec", None, &text[..]))
-        .await??;
+        .in_read_queue(move || spec_file::read_text("spec", &text[..], &ReadOptions::default()))
+        .await??
+        .spec;
     if spec.name != tree {
         return Err(HttpErrorKind::BadSpec.because(format!(
             "the spec is named {}, but the URL names {tree}: make them the same",
             spec.name
         )));
     }
-    fit_to_rules(&request, &mut spec).await?;
     let mut warnings: Vec<_> = spec.warnings().iter().map(sentences::warning).collect();
     let (differences, event) = if dry_run {
         (read!(request, Query::Diff(spec), Differences).0, None)
@@ -102,20 +101,6 @@ async fn apply(request: ApiRequest, body: Body) -> ApiResult {
         event,
         warnings,
     })
-}
-
-/// Keeps a spec acceptable that names SIGTERM for an image, although older rules cannot store that.
-pub(super) async fn fit_to_rules(request: &ApiRequest, spec: &mut TreeSpec) -> ApiResult<()> {
-    if spec.stops_image_with_sigterm()
-        && let (Found::Cluster(cluster), _) = request
-            .api
-            .query(&request.unlimited(), Query::Cluster, Freshness::Stale)
-            .await?
-        && cluster.rules < Some(IMAGE_SIGNALS.since)
-    {
-        spec.leave_out_explicit_sigterm();
-    }
-    Ok(())
 }
 
 /// Stops everything in a tree, then deletes the tree.

@@ -4,7 +4,7 @@ use pando_protocol::ids::Incarnation;
 use pando_protocol::keyed::{MAX_STATE, Marks, StateChange};
 use pando_protocol::mail::{Headers, MAX_PAYLOAD, Payload};
 use pando_protocol::spec::Attempts;
-use pando_protocol::worker::READY_WITHIN;
+use pando_protocol::spec::UNSET_READY_WITHIN;
 
 use super::*;
 
@@ -16,7 +16,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 const LIMITS: WorkerLimits = WorkerLimits {
     handling_timeout: LIMIT,
     prefetch: 16,
-    ready_within: Some(READY_WITHIN),
+    ready_within: Some(UNSET_READY_WITHIN),
     suspect_after: 5,
     counts_crashes: true,
     max_attempts: Attempts::Limited(3),
@@ -505,8 +505,11 @@ fn the_idle_time_counts_from_the_last_result_and_only_while_messages_are_held() 
 #[test]
 fn a_worker_that_is_not_ready_in_time_is_killed_if_its_run_waits_for_that() {
     let mut scene = silent();
-    assert_eq!(scene.state.deadline(), Some(scene.now + READY_WITHIN));
-    assert_eq!(scene.after(READY_WITHIN), Some(KillReason::Unready(READY_WITHIN)));
+    assert_eq!(scene.state.deadline(), Some(scene.now + UNSET_READY_WITHIN));
+    assert_eq!(
+        scene.after(UNSET_READY_WITHIN),
+        Some(KillReason::Unready(UNSET_READY_WITHIN))
+    );
     let mut otherwise = WorkerState::new(WorkerLimits {
         ready_within: None,
         ..LIMITS
@@ -722,7 +725,7 @@ fn repeated_pauses_do_not_reset_the_hang_idle_or_readiness_timeouts() {
     let mut hung = starting(&[1]);
     hung.lines();
     hung.of("started", 1);
-    for (mut scene, limit) in [(hung, LIMIT), (starting(&[1]), LIMIT), (silent(), READY_WITHIN)] {
+    for (mut scene, limit) in [(hung, LIMIT), (starting(&[1]), LIMIT), (silent(), UNSET_READY_WITHIN)] {
         let mut counted = Duration::ZERO;
         let verdict = loop {
             scene.state.hold_up(true, scene.now);
@@ -767,7 +770,10 @@ fn the_last_invalid_line_of_a_worker_is_included_in_the_report_of_its_end() {
     let mut scene = silent();
     scene.send("first");
     scene.send("I am\x1b ready");
-    assert_eq!(scene.after(READY_WITHIN), Some(KillReason::Unready(READY_WITHIN)));
+    assert_eq!(
+        scene.after(UNSET_READY_WITHIN),
+        Some(KillReason::Unready(UNSET_READY_WITHIN))
+    );
     let refused = scene.state.remains().refused.unwrap();
     assert!(
         refused.starts_with("the node refused the line `I am\u{fffd} ready`: "),

@@ -150,7 +150,7 @@ fn without_room(keys: &str) -> TreeSpec {
 }
 
 fn lone_job(recover_base: &str) -> TreeSpec {
-    let root = format!("edition = 4\nname = 't'\nrecover.base = '{recover_base}'");
+    let root = format!("name = 't'\nrecover.base = '{recover_base}'");
     written(&root, &[("migrate", "job = true\nretries = 'unlimited'")])
 }
 

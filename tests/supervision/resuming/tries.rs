@@ -135,7 +135,7 @@ fn a_try_avoids_no_node_once_it_has_failed_beside_its_only_healthy_sibling() {
 
 #[test]
 fn only_the_process_that_made_a_tree_fail_resets_the_pause_of_that_tree() {
-    let root = "edition = 4\nname = 't'\nwhen_spent = 'escalate'\nintensity.max_restarts = 0";
+    let root = "name = 't'\nwhen_spent = 'escalate'\nintensity.max_restarts = 0";
     let slow = "backoff.reset_after = '20s'";
     for (culprit, other, pause) in [("", slow, 1), (slow, "", 10)] {
         let mut world = running(RULES, &written(root, &[("culprit", culprit), ("other", other)]));

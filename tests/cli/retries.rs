@@ -1,4 +1,4 @@
-//! Tests real workers and jobs with the defaults of edition 2.
+//! Tests real workers and jobs with the default retries.
 
 use std::fs;
 
@@ -18,7 +18,7 @@ pub async fn start(command: &str, program: &str, keys: &str) -> Cluster {
     spec_file(
         &cluster,
         "t.toml",
-        &format!("edition = 2\nname = 't'\n[[children]]\n{child}\n{keys}"),
+        &format!("name = 't'\n[[children]]\n{child}\n{keys}"),
     );
     apply_with_mailboxes(&cluster, "t.toml").await.with_code(0);
     cluster
@@ -52,35 +52,6 @@ pub fn until_count(cluster: &Cluster, field: &str, count: u64) -> Value {
 
 pub fn read(cluster: &Cluster, file: &str) -> String {
     fs::read_to_string(cluster.folder().join(file)).unwrap_or_default()
-}
-
-#[tokio::test]
-async fn the_edition_hint_appears_only_if_the_edition_would_change_the_spec() {
-    let cluster = start("'sh'", "", "job = true").await;
-    for (top, keys, hints) in [
-        ("", "", 0),
-        ("", "mailbox = {}", 1),
-        ("", "job = true\nretries = 1", 1),
-        ("edition = 1", "mailbox = {}", 0),
-        ("edition = 2", "mailbox = {}", 0),
-    ] {
-        spec_file(
-            &cluster,
-            "u.toml",
-            &format!("{top}\nname = 'u'\n[[children]]\nid = 'a'\ncommand = ['sleep', '99']\n{keys}"),
-        );
-        for command in ["check u.toml", "apply u.toml --dry-run"] {
-            let ran = pando(&cluster, command).with_code(0);
-            assert_eq!(
-                (
-                    ran.stderr.matches("edition = 4").count(),
-                    ran.stdout.contains("edition")
-                ),
-                (hints, false),
-                "{ran:?}"
-            );
-        }
-    }
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ const QUICK: &str = "update = { healthy_for = '1s', within = '1h' }";
 fn held_up() -> World {
     let version = |cwd: &str| {
         let keys = |count| format!("count = {count}\ncwd = '{cwd}'");
-        let root = format!("edition = 4\nname = 't'\n{QUICK}");
+        let root = format!("name = 't'\n{QUICK}");
         written(&root, &[("api", &keys(5)), ("web", &keys(1))])
     };
     let mut world = running(RULES, &version("a"));
@@ -96,7 +96,7 @@ fn a_halted_update_goes_on_only_once_all_its_failed_processes_have_passed() {
 fn the_relapses_in_a_nested_update_do_not_end_the_one_around_it() {
     let version_of = |cwd: &str| {
         let own = format!("cwd = '{cwd}'");
-        let root = format!("edition = 4\nname = 't'\n{QUICK}");
+        let root = format!("name = 't'\n{QUICK}");
         let web = format!("{own}\ncount = 3\n{QUICK}");
         written(&root, &[("first", &own), ("second", &own), ("web", &web)])
     };

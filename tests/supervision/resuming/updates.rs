@@ -65,7 +65,7 @@ fn a_halted_update_goes_on_once_its_failed_process_has_passed_the_whole_test() {
 }
 
 #[test]
-fn a_halted_update_without_old_processes_is_finished_in_every_edition() {
+fn a_halted_update_without_old_processes_is_finished_also_without_resume() {
     for rules in [9, RULES] {
         let mut world = updating(rules, 3, "");
         world.advance(secs(11));

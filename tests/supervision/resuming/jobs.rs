@@ -53,7 +53,7 @@ fn the_pause_is_that_of_recover_while_a_child_that_names_the_job_is_down() {
 }
 
 #[test]
-fn written_retries_and_older_editions_keep_their_limit() {
+fn written_and_stored_retries_keep_their_limit() {
     for (edition, keys, runs) in [(3, "", 1), (4, "retries = 0", 1), (4, "retries = 2", 3)] {
         let mut world = migrating(edition, keys);
         crash(&mut world, JOB, runs);

@@ -1,5 +1,6 @@
 //! Tests of the rules that look again at failed jobs, updates and processes. `pairs.rs` tries them together.
 
+use pando_rules_harness::rules::stored::stored;
 use std::time::Duration;
 
 use pando_protocol::cause::ExitHow;
@@ -25,7 +26,7 @@ fn secs(count: u64) -> Duration {
 }
 
 fn spec(edition: u8, children: &[(&str, &str)]) -> TreeSpec {
-    written(&format!("edition = {edition}\nname = 't'"), children)
+    stored(&format!("edition = {edition}\nname = 't'"), children)
 }
 
 /// Three nodes under this version of the rules. The spec has run for two minutes, and its jobs have succeeded.

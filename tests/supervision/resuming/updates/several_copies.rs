@@ -5,7 +5,7 @@ use super::*;
 const THREE: [&str; 3] = ["/t/web/0", "/t/web/1", "/t/web/2"];
 const POOL_OF_THREE: &str = "count = 3\nrecover = 'never'";
 /// One update covers the whole tree, and a process that has failed stays down.
-const ROOT: &str = "edition = 4\nname = 't'\nupdate = {}\nrecover = 'never'";
+const ROOT: &str = "name = 't'\nupdate = {}\nrecover = 'never'";
 
 /// The spec has run, and these processes have then spent their budgets.
 fn with_failed(spec: &TreeSpec, failed: &[&str]) -> World {
@@ -169,7 +169,7 @@ fn processes_that_are_down_follow_their_jobs_in_the_order_of_the_spec_but_wait_f
 #[test]
 fn an_old_copy_that_spends_its_budget_fails_alone() {
     let version_of = |cwd: &str| {
-        let root = "edition = 4\nname = 't'\nwhen_spent = 'escalate'\nupdate = {}";
+        let root = "name = 't'\nwhen_spent = 'escalate'\nupdate = {}";
         let web = format!("cwd = '{cwd}'\nafter = 'migrate'\nintensity.max_restarts = 4");
         written(root, &[("migrate", &job(cwd)), ("web", &web)])
     };
@@ -196,7 +196,7 @@ fn scale_may_remove_all_old_workers_of_a_halted_update_but_the_first() {
 
 #[test]
 fn an_old_worker_that_keeps_crashing_yields_to_any_new_one_of_its_pool_but_to_none_of_another() {
-    let root = "edition = 4\nname = 't'\nupdate.at_once = 2";
+    let root = "name = 't'\nupdate.at_once = 2";
     for (pools, without_node, old, yields) in [
         (&[("web", 3)][..], "/t/web/0", "/t/web/2", true),
         (&[("web", 3)], "/t/web/1", "/t/web/2", true),

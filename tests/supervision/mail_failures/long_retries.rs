@@ -1,4 +1,4 @@
-//! Tests outages and poison messages with the defaults of edition 2.
+//! Tests outages and poison messages with long retries.
 
 use pando_protocol::mail::Treatment;
 use pando_protocol::spec::MailboxSpec;
@@ -7,7 +7,7 @@ use super::*;
 
 fn pool(workers: u32) -> Story {
     Story::new(&["n1", "n2", "n3"], workers, |mailbox| {
-        *mailbox = MailboxSpec::of_edition_2();
+        *mailbox = MailboxSpec::with_long_retries();
     })
 }
 
