@@ -1,6 +1,19 @@
 //! Manages the connection of one command to the cluster.
 //! It sets the deadline of each call, and checks the type of each answer.
 
+/// The function that takes the value out of one variant of [`Found`]. With `*`, it also takes it out of its box.
+macro_rules! found {
+    ($variant:ident) => {
+        |found| match found {
+            Found::$variant(value) => Some(value),
+            _ => None,
+        }
+    };
+    (*$variant:ident) => {
+        |found| found!($variant)(found).map(|boxed| *boxed)
+    };
+}
+
 mod access;
 mod deploys;
 mod files;
@@ -32,7 +45,6 @@ use pando_protocol::trouble::Trouble;
 use pando_protocol::view::{AvoidedNode, ClusterRow, Explanation, HistoryRow, MemberRow, NodeRow, SpecRow, TreeRow};
 use tokio::time::{Instant, sleep, timeout};
 
-pub use self::deploys::is_too_old;
 pub use self::mail::{SendMode, SomeLetters};
 use crate::context::{self, Environment, Target};
 use crate::exit::{Code, Failure};
@@ -195,96 +207,38 @@ impl Connection {
 
     /// The rows of all trees, or of what lies at and below a path.
     pub async fn tree(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<TreeRow>>, Failure> {
-        self.read(Query::Tree(at), freshness, |found| {
-            if let Found::Tree(rows) = found {
-                Some(rows)
-            } else {
-                None
-            }
-        })
-        .await
+        self.read(Query::Tree(at), freshness, found!(Tree)).await
     }
 
-    /// The same as [`Self::tree`], with the memory and CPU of each child if the cluster is new enough.
+    /// The same as [`Self::tree`], with the memory and CPU of each child.
     pub async fn usage(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<TreeRow>>, Failure> {
-        let take = |found| {
-            if let Found::Tree(rows) = found {
-                Some(rows)
-            } else {
-                None
-            }
-        };
-        match self.read(Query::Usage(at.clone()), freshness, take).await {
-            Err(failure) if matches!(failure.rejection(), Some(Rejection::BadRequest(_))) => {
-                self.tree(at, freshness).await
-            }
-            rows => rows,
-        }
+        self.read(Query::Usage(at), freshness, found!(Tree)).await
     }
 
     /// The first row of each tree.
     pub async fn roots(&self, freshness: Freshness) -> Result<Read<Vec<TreeRow>>, Failure> {
-        let take = |found| {
-            if let Found::Tree(rows) = found {
-                Some(rows)
-            } else {
-                None
-            }
-        };
-        match self.read(Query::Roots, freshness, take).await {
-            // A node of the first release does not know this query.
-            Err(failure) if matches!(failure.rejection(), Some(Rejection::BadRequest(_))) => {
-                let mut all = self.tree(None, freshness).await?;
-                all.value.retain(|row| row.path.depth() == 1);
-                Ok(all)
-            }
-            roots => roots,
-        }
+        self.read(Query::Roots, freshness, found!(Tree)).await
     }
 
-    /// The nodes that get new children last. An older node knows of none.
+    /// The nodes that get new children last.
     pub async fn avoided_nodes(&self, freshness: Freshness) -> Result<Vec<AvoidedNode>, Failure> {
-        let take = |found| {
-            if let Found::AvoidedNodes(nodes) = found {
-                Some(nodes)
-            } else {
-                None
-            }
-        };
-        match self.read(Query::AvoidedNodes, freshness, take).await {
-            Err(failure) if is_too_old(&failure) => Ok(Vec::new()),
-            read => Ok(read?.value),
-        }
+        Ok(self
+            .read(Query::AvoidedNodes, freshness, found!(AvoidedNodes))
+            .await?
+            .value)
     }
 
-    /// The lease that a new session gets. An older node does not show it.
-    pub async fn lease(&self) -> Result<Option<Duration>, Failure> {
-        let take = |found| {
-            if let Found::Lease(lease) = found {
-                Some(lease)
-            } else {
-                None
-            }
-        };
-        match self.read(Query::Lease, Freshness::Stale, take).await {
-            Err(failure) if is_too_old(&failure) => Ok(None),
-            read => Ok(Some(read?.value)),
-        }
+    /// The lease that a new session gets.
+    pub async fn lease(&self) -> Result<Duration, Failure> {
+        Ok(self.read(Query::Lease, Freshness::Stale, found!(Lease)).await?.value)
     }
 
-    /// The troubles that the answering voter knows of. An older node knows of none.
+    /// The troubles that the answering voter knows of.
     pub async fn troubles(&self) -> Result<Vec<Trouble>, Failure> {
-        let take = |found| {
-            if let Found::Troubles(troubles) = found {
-                Some(troubles)
-            } else {
-                None
-            }
-        };
-        match self.read(Query::Troubles, Freshness::Stale, take).await {
-            Err(failure) if is_too_old(&failure) => Ok(Vec::new()),
-            read => Ok(read?.value),
-        }
+        Ok(self
+            .read(Query::Troubles, Freshness::Stale, found!(Troubles))
+            .await?
+            .value)
     }
 
     /// What takes the space on a node, after it has deleted the folders in `remove`.
@@ -307,99 +261,41 @@ impl Connection {
 
     /// The jobs at and below a path, or all.
     pub async fn jobs(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<JobRow>>, Failure> {
-        let take = |found| {
-            if let Found::Jobs(rows) = found {
-                Some(rows)
-            } else {
-                None
-            }
-        };
-        self.read(Query::Jobs(at), freshness, take).await
+        self.read(Query::Jobs(at), freshness, found!(Jobs)).await
     }
 
     /// The kept specs of a tree.
     pub async fn specs(&self, tree: TreeName) -> Result<Read<Vec<SpecRow>>, Failure> {
-        let take = |found| {
-            if let Found::Specs(rows) = found {
-                Some(rows)
-            } else {
-                None
-            }
-        };
-        self.read(Query::Specs(tree), Freshness::Linearizable, take).await
+        self.read(Query::Specs(tree), Freshness::Linearizable, found!(Specs))
+            .await
     }
 
     /// Why a member is as it is.
     pub async fn explain(&self, path: Path, freshness: Freshness) -> Result<Read<Explanation>, Failure> {
-        let take = |found| {
-            if let Found::Explanation(explanation) = found {
-                Some(*explanation)
-            } else {
-                None
-            }
-        };
-        self.read(Query::Explain(path), freshness, take).await
+        self.read(Query::Explain(path), freshness, found!(*Explanation)).await
     }
 
     /// How the runs of a member ended.
     pub async fn history(&self, path: Path, freshness: Freshness) -> Result<Read<Vec<HistoryRow>>, Failure> {
-        let take = |found| {
-            if let Found::History(rows) = found {
-                Some(rows)
-            } else {
-                None
-            }
-        };
-        self.read(Query::History(path), freshness, take).await
+        self.read(Query::History(path), freshness, found!(History)).await
     }
 
     /// Where the processes at and below a path run and listen.
     pub async fn instances(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<InstanceRow>>, Failure> {
-        let take = |found| {
-            if let Found::Instances(rows) = found {
-                Some(rows)
-            } else {
-                None
-            }
-        };
-        self.read(Query::Where(at), freshness, take).await
+        self.read(Query::Where(at), freshness, found!(Instances)).await
     }
 
     /// The nodes.
     pub async fn nodes(&self, freshness: Freshness) -> Result<Read<Vec<NodeRow>>, Failure> {
-        self.read(Query::Nodes, freshness, |found| {
-            if let Found::Nodes(rows) = found {
-                Some(rows)
-            } else {
-                None
-            }
-        })
-        .await
+        self.read(Query::Nodes, freshness, found!(Nodes)).await
     }
 
     /// The voters and the leader.
     pub async fn cluster(&self, freshness: Freshness) -> Result<Read<ClusterRow>, Failure> {
-        self.read(Query::Cluster, freshness, |found| {
-            if let Found::Cluster(row) = found {
-                Some(row)
-            } else {
-                None
-            }
-        })
-        .await
+        self.read(Query::Cluster, freshness, found!(Cluster)).await
     }
 
-    /// Whether the cluster uses at least this version of the rules.
-    pub async fn has_rules(&self, version: u32, freshness: Freshness) -> Result<bool, Failure> {
-        let mut rules = self.cluster(Freshness::Stale).await?.value.rules;
-        // The version never falls, so only a "no" can be out of date.
-        if rules < Some(version) && freshness == Freshness::Linearizable {
-            rules = self.cluster(freshness).await?.confirmed()?.rules;
-        }
-        Ok(rules >= Some(version))
-    }
-
-    /// The id of the cluster. It is `None` if the cluster has none yet, or if the node is too old to tell.
+    /// The id of the cluster. It is `None` if the cluster has none yet, or if it cannot be read.
     pub async fn cluster_id(&self) -> Option<pando_protocol::ids::ClusterId> {
         let take = |found| if let Found::ClusterId(id) = found { id } else { None };
         self.read(Query::ClusterId, Freshness::Stale, take)
@@ -410,53 +306,23 @@ impl Connection {
 
     /// Voters and learners.
     pub async fn members(&self, freshness: Freshness) -> Result<Read<Vec<MemberRow>>, Failure> {
-        self.read(Query::Members, freshness, |found| {
-            if let Found::Members(rows) = found {
-                Some(rows)
-            } else {
-                None
-            }
-        })
-        .await
+        self.read(Query::Members, freshness, found!(Members)).await
     }
 
     /// The tokens.
     pub async fn tokens(&self, freshness: Freshness) -> Result<Read<Vec<TokenRow>>, Failure> {
-        let take = |found| {
-            if let Found::Tokens(rows) = found {
-                Some(rows)
-            } else {
-                None
-            }
-        };
-        match self.read(Query::AllTokens, freshness, take).await {
-            Err(failure) if is_too_old(&failure) => self.read(Query::Tokens(None), freshness, take).await,
-            read => read,
-        }
+        self.read(Query::AllTokens, freshness, found!(Tokens)).await
     }
 
     /// What applying a spec would do.
     pub async fn diff(&self, spec: TreeSpec, freshness: Freshness) -> Result<Read<Vec<Difference>>, Failure> {
-        let take = |found| {
-            if let Found::Differences(rows) = found {
-                Some(rows)
-            } else {
-                None
-            }
-        };
-        self.read(Query::Diff(spec), freshness, take).await
+        self.read(Query::Diff(spec), freshness, found!(Differences)).await
     }
 
     /// Whether a member is settled.
     pub async fn settled(&self, path: Path) -> Result<Read<Settled>, Failure> {
-        let take = |found| {
-            if let Found::Settled(settled) = found {
-                Some(settled)
-            } else {
-                None
-            }
-        };
-        self.read(Query::Settled(path), Freshness::Linearizable, take).await
+        self.read(Query::Settled(path), Freshness::Linearizable, found!(Settled))
+            .await
     }
 
     /// Changes something. A retry applies once.

@@ -10,7 +10,7 @@ use pando_protocol::message::Freshness;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::safe_text::one_line;
 
-use crate::connection::{Connection, is_too_old};
+use crate::connection::Connection;
 use crate::exit::{Code, Failure};
 use crate::stderr::eprint_message;
 
@@ -66,14 +66,11 @@ impl LastErrors {
         Ok(all)
     }
 
-    /// A purge must also work on an old or busy node. If the request itself is wrong, the purge gets its own refusal.
+    /// A purge must also work on a busy node. If the request itself is wrong, the purge gets its own refusal.
     fn uncounted(failure: Failure) -> Result<Self, Failure> {
         let is_busy = matches!(failure.rejection(), Some(Rejection::Busy { .. }));
         if failure.code == Some(Code::Unreached) && !is_busy {
             return Err(failure);
-        }
-        if is_too_old(&failure) {
-            return Ok(Self::default());
         }
         Ok(Self {
             obstacle: failure.error.map(|error| format!("{error:#}")),

@@ -67,7 +67,7 @@ async fn look_up(
     match status(sender, of, &id, freshness).await {
         Ok((status, view)) => Ok((status.id, view)),
         Err(failure) if failure.code == Some(Code::Unreached) => Err(failure),
-        // An older node shows no status. If the request itself is wrong, the command gets its own refusal.
+        // If the request itself is wrong, the command gets its own refusal.
         Err(_) => Ok((id, None)),
     }
 }

@@ -191,7 +191,7 @@ pub async fn until_deployed(
     follow(connection, root, started, limit, |at, seen| deploy.judge(at, seen)).await
 }
 
-/// The fingerprint of a tree's spec. An older cluster names no spec, and neither does an answer just after an election.
+/// The fingerprint of a tree's spec. A spec that old rules have stored has none.
 fn fingerprint_of(deployment: &Deployment) -> Option<u64> {
     (deployment.spec > 0).then_some(deployment.fingerprint)
 }

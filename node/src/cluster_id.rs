@@ -17,14 +17,13 @@ use pando_node_consensus::freshness::FreshnessTracker;
 use pando_node_host::directory::Directory;
 use pando_node_host::disk::{Disk, remedy};
 use pando_node_host::transport::ClusterIdCheck;
-use pando_protocol::added;
 use pando_protocol::ids::ClusterId;
 use pando_supervision::Command;
 use rand::Rng;
 
 use crate::config::Config;
 
-/// The file with the id. Older builds ignore it.
+/// The file with the id.
 const FILE: &str = "cluster.id";
 /// A node does not start while its data folder has this file. The file holds the reason.
 const SUPERSEDED: &str = "superseded";
@@ -146,13 +145,9 @@ pub async fn until_superseded(cluster_id_check: &ClusterIdCheck, disk: &Disk) ->
     with_advice(&why, disk.folder())
 }
 
-/// Waits until the state has an id. If this node leads and the rules allow it, it proposes one. Returns `None` if Raft has ended.
+/// Waits until the state has an id. If this node leads, it proposes one. Returns `None` if Raft has ended.
 async fn identify(control: &Control) -> Option<ClusterId> {
     let mut published = control.published.clone();
-    published
-        .wait_for(|now| now.cluster.head.rules >= added::CLUSTER_ID.since)
-        .await
-        .ok()?;
     loop {
         if let Some(id) = published.borrow_and_update().cluster.head.cluster_id {
             return Some(id);

@@ -13,10 +13,8 @@ use pando_protocol::spec::NodeConfinement;
 
 use crate::config::Config;
 
-const OLD_GUARD: &str = "its guard is still that of an older release: run `pando node upgrade NAME --restart`";
-
 /// Inspects the kernel and the node's folders, and logs the result.
-pub fn prepare(config: &Config, has_old_guard: bool) -> Confining {
+pub fn prepare(config: &Config) -> Confining {
     let resolved = |path: &Path| path.canonicalize().ok();
     let key = resolved(&config.identity.join(KEY_FILE));
     let own = [&config.data, &config.identity].into_iter().chain(&config.hidden);
@@ -31,8 +29,7 @@ pub fn prepare(config: &Config, has_old_guard: bool) -> Confining {
     let (hidden, visible): (Vec<_>, Vec<_>) = hidden.into_iter().partition(|path| can_hide(path));
     let hidden = outermost(hidden);
     let mut report = NodeConfinement::default();
-    let old_guard = has_old_guard.then(|| OLD_GUARD.replace("NAME", config.name.as_str()));
-    report.problem = hiding::check_kernel().err().or(old_guard);
+    report.problem = hiding::check_kernel().err();
     report.exposed = describe_visible(&visible, key.as_deref());
     report.only_if_required = is_set(DEV_VARIABLE) && !is_set(DEV_CONFINES_VARIABLE);
     report.child_user.clone_from(&config.child_user);
@@ -41,11 +38,7 @@ pub fn prepare(config: &Config, has_old_guard: bool) -> Confining {
         (None, Some(what)) => tracing::warn!("this node can confine children, but {what}"),
         (None, None) => tracing::info!(?hidden, "this node can confine children"),
     }
-    Confining {
-        report,
-        hidden,
-        has_old_guard,
-    }
+    Confining { report, hidden }
 }
 
 /// Nothing in `/etc` can be hidden. Children could then no longer read a file there that is replaced, as

@@ -47,7 +47,7 @@ pub struct HandoverRecord {
     pub(crate) children: SavedChildren,
     pub(crate) routes: Arc<RoutingTable>,
     pub(crate) sockets: SavedSockets,
-    /// Whether the guard is new enough to confine children.
+    /// Whether the guard is of release 0.10 or later. A program that inherits an older one restarts the node.
     #[serde(default, with = "added::GuardConfines")]
     pub(crate) guard_confines: bool,
 }

@@ -45,7 +45,7 @@ pub trait Host: Send + Sync {
     fn cgroups(&self, mark: &str) -> Cgroups;
 
     /// Finds out how the node can confine its children.
-    fn confining(&self, config: &Config, has_old_guard: bool) -> Confining;
+    fn confining(&self, config: &Config) -> Confining;
 
     /// The id of the node process.
     fn pid(&self) -> u32;
@@ -93,8 +93,8 @@ impl Host for Linux {
         Cgroups::prepare(mark)
     }
 
-    fn confining(&self, config: &Config, has_old_guard: bool) -> Confining {
-        crate::confinement::prepare(config, has_old_guard)
+    fn confining(&self, config: &Config) -> Confining {
+        crate::confinement::prepare(config)
     }
 
     fn pid(&self) -> u32 {

@@ -11,13 +11,12 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use pando_node_consensus::storage::identity::{DataFolderError, StoppedFolder};
 use pando_node_consensus::survivor::EmptyLog;
-use pando_protocol::added::SKIPPED_NUMBERS;
 use pando_protocol::replace::FileReplacement;
 use pando_supervision::NumberFloor;
 
 use crate::stopped_voter::{has_voted, read_state};
 
-/// The file with the lowest incarnation and the lowest message number. Older builds ignore it.
+/// The file with the lowest incarnation and the lowest message number.
 const FILE: &str = "number-floor";
 
 /// Writes the floor into the data folder of a stopped node. Returns a sentence for the operator.
@@ -51,14 +50,8 @@ pub async fn record(data: &Path) -> Result<String> {
     written
         .and_then(|()| std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o644)))
         .with_context(|| format!("cannot write {}", file.display()))?;
-    let done = format!("{node} will skip to incarnation {incarnation}: run this on every voter before you start any");
-    if cluster.head.rules >= SKIPPED_NUMBERS.since {
-        return Ok(done);
-    }
     Ok(format!(
-        "{done}. The cluster skips only once it uses version {} of the rules: wait until `pando cluster status` shows \
-         that, and then restart the children that use their incarnation as a fencing token",
-        SKIPPED_NUMBERS.since
+        "{node} will skip to incarnation {incarnation}: run this on every voter before you start any"
     ))
 }
 

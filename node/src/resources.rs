@@ -92,7 +92,11 @@ impl Resources {
         };
         let cgroups = host.cgroups(&claim.mark);
         let has_old_guard = inheritance.as_ref().is_some_and(|old| !old.record.guard_confines);
-        let confining = Arc::new(host.confining(&config, has_old_guard));
+        let mut confining = host.confining(&config);
+        if has_old_guard {
+            confining.report.problem = Some("its guard is of a release before 0.10, so it restarts".into());
+        }
+        let confining = Arc::new(confining);
         let mut enforces = (*cgroups.enforcement).clone();
         enforces.abilities.confine = confining.report.problem.is_none();
         enforces.confinement = Some(confining.report.clone());
@@ -155,6 +159,11 @@ impl Resources {
             directory.learn_routes(record.routes.clone());
             guard_build.clone_from(&record.guard_build);
         }
+        let upgrade = Upgrade::new(guard_build);
+        if has_old_guard {
+            tracing::warn!("the guard is of a release before 0.10: the node stops its children, and starts afresh");
+            upgrade.announce().upgrade();
+        }
         let endpoint = bound.endpoint;
         Ok((
             Self {
@@ -165,7 +174,7 @@ impl Resources {
                 cgroups,
                 confining,
                 build,
-                upgrade: Upgrade::new(guard_build),
+                upgrade,
                 endpoint,
                 tuning,
                 credentials,

@@ -10,7 +10,6 @@ use pando_node_frontends::web::Dashboard;
 use pando_node_host::threads::Pool;
 use pando_node_host::transport::server::Streams;
 use pando_node_host::transport::{IncomingStream, detour};
-use pando_protocol::client::quic::Purpose;
 use pando_protocol::message::Channel;
 use tokio_util::sync::CancellationToken;
 
@@ -52,7 +51,7 @@ impl StreamHandlers {
                 Err(error) => return tracing::debug!(%peer, %error, "a forwarded stream ended"),
             }
         }
-        let is_on_main_thread = stream.purpose.is_some_and(Purpose::is_urgent);
+        let is_on_main_thread = stream.purpose.is_urgent();
         let is_urgent = matches!(stream.channel, Channel::Lease | Channel::RaftAppend | Channel::RaftCall);
         // Clients open the most streams, so theirs need no second box.
         let serving = match stream.channel {

@@ -13,6 +13,7 @@ use pando_node_consensus::file_watch::{Depth, FileWatch};
 use pando_node_consensus::raft::config::{RaftTimes, raft_config};
 use pando_node_consensus::raft::fatal::reason;
 use pando_node_consensus::raft::network::{Deadlines, Network};
+use pando_node_consensus::raft::old_voters::OldVoters;
 use pando_node_consensus::raft::proposer::Proposer;
 use pando_node_consensus::raft::service::{Evidence, Service};
 use pando_node_consensus::raft::state_machine::StateMachine;
@@ -283,6 +284,7 @@ async fn start_raft(
         deadlines,
         election: election.clone(),
         progress,
+        old_voters: OldVoters::new(storage.published.clone()),
     };
     let log = VotingLog::new(log.clone(), folder.raft_id(), election.clone(), times.election_max);
     Raft::new(

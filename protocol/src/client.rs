@@ -45,7 +45,6 @@ pub use self::items::Items;
 use self::numbering::Numbering;
 pub use self::producer::{Pending, Producer, Receipt};
 use self::quic::{CloseCode, DialError, Tuning};
-use crate::types::added;
 use crate::types::codec::CodecError;
 use crate::types::ids::{ClientId, NodeName};
 use crate::types::message::{Answer, Call, Change, Channel, Reply, better};
@@ -282,7 +281,7 @@ impl Client {
             }
             .into());
         };
-        let call = Call::Write(numbered.write(change.declaring_unique()));
+        let call = Call::Write(numbered.write(change));
         let mut may_be_applied = false;
         loop {
             let asked = Instant::now();
@@ -354,7 +353,7 @@ impl Client {
         let mut tried = Vec::new();
         for _ in 0..=self.endpoints.len() {
             let until = Instant::now() + self.dial_limit;
-            let (index, connection) = match self.connection_for(&call, until, &BTreeSet::new()).await {
+            let (index, connection) = match self.connection(until, &BTreeSet::new()).await {
                 Ok(found) => found,
                 Err(AttemptFailure::Unreachable(now)) => {
                     tried.extend(now);
@@ -363,9 +362,6 @@ impl Client {
                 Err(_) => break,
             };
             let endpoint = self.endpoints[index].clone();
-            if let Some(refusal) = too_old(&connection, &call) {
-                return Err(refusal.into());
-            }
             match timeout_at(until, frames::ask(&connection, Channel::Client, &call)).await {
                 Ok(Ok(reader)) => {
                     return Ok(Items {
@@ -417,10 +413,7 @@ impl Client {
         deadlines: Deadlines,
         asked: &BTreeSet<usize>,
     ) -> Result<(usize, Answer), AttemptFailure> {
-        let (index, connection) = self.connection_for(call, deadlines.until, asked).await?;
-        if let Some(refusal) = too_old(&connection, call) {
-            return Ok((index, Err(refusal)));
-        }
+        let (index, connection) = self.connection(deadlines.until, asked).await?;
         let endpoint = self.endpoints[index].clone();
         let answered = deadlines.wait(&connection, call, async {
             let mut reader = match frames::ask(&connection, Channel::Client, call).await {
@@ -457,26 +450,6 @@ impl Client {
         if let Some((index, _)) = current.connection.take() {
             current.first = (index + 1) % self.endpoints.len();
         }
-    }
-
-    /// Returns a connection to a node whose version is new enough for `call`. If no such node answers, it returns a
-    /// connection to an older node.
-    async fn connection_for(
-        &self,
-        call: &Call,
-        until: Instant,
-        asked: &BTreeSet<usize>,
-    ) -> Result<(usize, Connection), AttemptFailure> {
-        let mut found = self.connection(until, asked).await?;
-        let mut passed_over = asked.clone();
-        while too_old(&found.1, call).is_some() {
-            passed_over.insert(found.0);
-            let Ok(next) = self.connection(until, &passed_over).await else {
-                break;
-            };
-            found = next;
-        }
-        Ok(found)
     }
 
     async fn connection(&self, until: Instant, asked: &BTreeSet<usize>) -> Result<(usize, Connection), AttemptFailure> {
@@ -571,15 +544,6 @@ fn too_large(limit: usize) -> Rejection {
         what: "the request has too many bytes and was not sent, so split it".into(),
         limit: limit as u64,
     }
-}
-
-/// Returns a rejection if the node at the other end of `connection` is too old to decode `call`.
-fn too_old(connection: &Connection, call: &Call) -> Option<Rejection> {
-    if !quic::speaks_previous_version(connection) {
-        return None;
-    }
-    let feature = added::beyond_protocol_1(call)?;
-    Some(feature.refused_by(identity::PeerName::of(connection).ok()?.node()?))
 }
 
 fn random() -> Result<u128, ClientError> {

@@ -474,42 +474,36 @@ async fn a_node_goes_on_confining_after_an_upgrade_in_place() {
 
 #[tokio::test]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn a_node_with_a_guard_from_release_0_9_confines_only_after_its_restart_and_says_so() {
-    let options = Options {
-        voters: 1,
-        program: Some(programs::of_release("0.9").join("pando-node")),
-        ..Options::default()
-    };
-    let (installation, cluster) = Installation::with_options(options).await;
-    fs::set_permissions(cluster.folder(), Permissions::from_mode(0o711)).unwrap();
-    cluster
-        .bring_up(&format!("name = 'old'\n[[children]]\nid = 'a'\n{SLEEPS}"))
-        .await;
-    let before = cluster.row("/old/a").await.pid;
-    installation.install(&new_program());
-    cluster.done(&["node", "upgrade", "n1"]);
-    shows(&cluster, "node limits", "pando node upgrade n1 --restart").await;
-    let spec = tree(&[
-        &format!("id = 'a'\n{SLEEPS}"),
-        &format!("id = 'b'\nuser = 'nobody'\n{SLEEPS}"),
-    ]);
-    let warned = apply(&cluster, &spec, "--wait").with_code(0).stderr;
-    assert!(
-        warned.contains("will not be confined on n1, because its guard"),
-        "{warned}"
-    );
-    let reads = format!("touch ~/x $TMPDIR/x && basename ~ && cat {}", key_of(&cluster, "n1"));
-    assert!(exec(&cluster, "t/a", &reads).with_code(0).stdout.starts_with(".home"));
-    exec(&cluster, "t/b", "touch ${TMPDIR:?}/x").with_code(0);
-    assert_eq!(cluster.row("/old/a").await.pid, before);
+async fn a_node_with_a_guard_from_release_0_9_restarts_and_then_confines_its_children() {
+    // The `pando` of 0.10 begins a handover, so the new program must notice the guard itself.
+    for upgrader in [programs::folder(), programs::of_release("0.10")] {
+        let options = Options {
+            voters: 1,
+            program: Some(programs::of_release("0.9").join("pando-node")),
+            ..Options::default()
+        };
+        let (installation, mut cluster) = Installation::with_options(options).await;
+        let upgrade_with = |programs: &Path| {
+            let mut command = Command::new(programs.join("pando"));
+            command.args(["node", "upgrade", "n1"]);
+            command.env("PANDO_ENDPOINTS", cluster.address("n1"));
+            command.env("PANDO_IDENTITY", cluster.folder().join("admin"));
+            String::from_utf8(command.output().unwrap().stdout).unwrap()
+        };
+        installation.install(&programs::of_release("0.10").join("pando-node"));
+        assert!(upgrade_with(&programs::of_release("0.10")).contains("its guard still runs 0.9"));
+        let rules = async || cluster.status().await.rules;
+        wait_until("the rules of 0.10", SOON, rules, |rules| *rules == Some(10)).await;
+        cluster.bring_up(&tree(&[&format!("id = 'a'\n{SLEEPS}")])).await;
+        let before = cluster.row("/t/a").await;
 
-    cluster.done(&["node", "upgrade", "n1", "--restart"]);
-    cluster.whole("/t").await;
-    assert!(
-        exec(&cluster, "t/a", &reads)
-            .with_code(1)
-            .stderr
-            .contains("Permission denied")
-    );
-    assert!(!cluster.done(&["node", "limits"]).contains("guard"));
+        installation.install(&new_program());
+        let said = upgrade_with(&upgrader);
+        let was_announced = said.contains("must restart, because its guard still runs 0.9");
+        assert_eq!(was_announced, upgrader == programs::folder(), "{said}");
+        assert_eq!(cluster.runs_anew("/t/a", &before).await.restarts, 0);
+        assert!(cluster.node("n1").is_running());
+        let read = exec(&cluster, "t/a", &format!("cat {}", key_of(&cluster, "n1")));
+        assert!(read.with_code(1).stderr.contains("Permission denied"));
+    }
 }

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use pando_node_guard::procfs;
-use pando_protocol::message::Change;
 use pando_tests::cluster::{Cluster, Options, SOON};
 use pando_tests::disk::SmallDisk;
 use pando_tests::wait::wait_until;
@@ -254,86 +253,6 @@ async fn a_spec_change_warns_only_if_a_child_with_place_stay_stops_using_a_volum
     assert!(warnings("apply t.toml").contains(place));
     edit_spec(&cluster, "mounts = [", "mounts = ['.volumes/var/data:/data', ");
     assert_eq!(warnings("diff t.toml"), "");
-}
-
-#[tokio::test]
-async fn containers_from_older_rules_run_as_before_and_only_new_archives_are_checked() {
-    if !can_run() || !needs::programs(&["xz"]) {
-        return;
-    }
-    let own_flags = |_: &str| vec!["--hold-rules=7".into()];
-    let mut cluster = Cluster::with(Options {
-        voters: 1,
-        agents: 0,
-        own_flags,
-        ..Options::default()
-    })
-    .await;
-    wait_until(
-        "the rules",
-        SOON,
-        async || cluster.status().await,
-        |row| row.rules == Some(7),
-    )
-    .await;
-    let config = r#""Cmd": ["sh", "/pando/main.sh"], "StopSignal": "SIGWINCH""#;
-    let script = "for name in WINCH TERM; do trap \"echo got $name in $ROUND; exit\" $name; done\n\
-                  touch /up\nsleep 999 & wait";
-    prepare_with(
-        &cluster,
-        config,
-        script,
-        "env.ROUND = 'first'\nready.exec = ['test', '-e', '/up']",
-    );
-    let pack = "for n in old new; do echo >$n; tar -c $n | head -c 1024 >$n.tar; done; tar -cJf new.txz new";
-    assert!(
-        Command::new("sh")
-            .args(["-c", pack])
-            .current_dir(cluster.folder())
-            .status()
-            .unwrap()
-            .success()
-    );
-    let refuses = |cluster: &Cluster, why: &str| {
-        let ran = pando(cluster, "apply t.toml").with_code(4);
-        assert!(ran.stderr.contains(why), "{ran:#?}");
-    };
-    edit_spec(&cluster, "files = [", "files = [{ from = 'new.txz', unpack = true }, ");
-    refuses(&cluster, "it uses xz");
-    edit_spec(&cluster, "new.txz", "old.tar");
-    refuses(&cluster, "cut short");
-
-    // The pieces have arrived. Without the check, the tree is stored as an older build stored it.
-    let sources = pando_protocol::spec_file::read_file(&cluster.folder().join("t.toml"), &Default::default()).unwrap();
-    cluster
-        .client_of("n1")
-        .change(Change::Apply(sources.spec), SOON)
-        .await
-        .unwrap();
-    cluster.whole("/t").await;
-    cluster.node("n1").kill();
-    fs::remove_dir_all(cluster.node("n1").data().join("files/unpacked")).unwrap();
-    cluster.node("n1").remove_flag("--hold-rules=7");
-    cluster.node("n1").start();
-    wait_until(
-        "the raise",
-        SOON,
-        async || cluster.status().await,
-        |row| row.rules > Some(7),
-    )
-    .await;
-    pando(&cluster, "diff t.toml").with_code(0);
-    edit_spec(&cluster, "'first'", "'second'");
-    pando(&cluster, "apply t.toml --wait").with_code(0);
-
-    edit_spec(&cluster, "old.tar", "new.tar");
-    refuses(&cluster, "cut short");
-    edit_spec(&cluster, "new.tar", "new.txz");
-    edit_spec(&cluster, "'second'", "'third'");
-    pando(&cluster, "apply t.toml --wait").with_code(0);
-    shows(&cluster, "logs t/a", "got TERM in second").await;
-    pando(&cluster, "revert t --wait").with_code(0);
-    shows(&cluster, "logs t/a", "got WINCH in third").await;
 }
 
 #[tokio::test]

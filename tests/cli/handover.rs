@@ -130,18 +130,6 @@ async fn an_upgrade_in_place_keeps_all_processes_log_lines_and_new_connections()
 
 #[tokio::test]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn an_upgrade_in_place_from_release_0_8_keeps_the_pids_of_the_children() {
-    upgrade_all_nodes_from(programs::of_release("0.8").join("pando-node")).await;
-}
-
-#[tokio::test]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn an_upgrade_in_place_from_release_0_9_keeps_the_pids_of_the_children() {
-    upgrade_all_nodes_from(programs::of_release("0.9").join("pando-node")).await;
-}
-
-#[tokio::test]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
 async fn an_upgrade_in_place_from_release_0_10_keeps_the_pids_of_the_children() {
     upgrade_all_nodes_from(programs::of_release("0.10").join("pando-node")).await;
 }

@@ -120,30 +120,6 @@ async fn without_open_connections_node_upgrade_waits_for_a_job_only_with_the_fla
 }
 
 #[tokio::test]
-async fn the_operator_is_asked_to_restart_a_node_that_is_too_old_to_restart_itself() {
-    let mut cluster = Cluster::with(Options {
-        program: Some(OLDER.into()),
-        voters: 1,
-        ..Options::default()
-    })
-    .await;
-    let mut upgrade = cluster
-        .cli_command(&["node", "upgrade", "n1"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut lines = BufReader::new(upgrade.stdout.take().unwrap())
-        .lines()
-        .map(Result::unwrap);
-    assert!(lines.next().unwrap().contains("systemctl restart pando-node"));
-    cluster.stop();
-    cluster.node("n1").set_program(programs::folder().join("pando-node"));
-    cluster.node("n1").start();
-    assert_eq!(lines.next().unwrap(), "n1 is up and has caught up");
-    assert!(upgrade.wait().unwrap().success());
-}
-
-#[tokio::test]
 async fn two_of_three_voters_do_not_restart_at_once() {
     let cluster = Cluster::start().await;
     // The children take long to stop, so a node that has begun its upgrade is not back soon.

@@ -283,7 +283,7 @@ async fn the_nightly_job_of_the_manual_saves_a_backup_from_which_a_deleted_tree_
 async fn one_voter_with_hold_rules_blocks_a_new_rules_version_until_it_restarts_without_the_flag() {
     let own_flags = |node: &str| {
         if node == "n3" {
-            vec!["--hold-rules=6".into()]
+            vec!["--hold-rules=10".into()]
         } else {
             Vec::new()
         }
@@ -302,30 +302,26 @@ async fn one_voter_with_hold_rules_blocks_a_new_rules_version_until_it_restarts_
         "the held version",
         SOON,
         async || rules(&cluster),
-        |rules| *rules == Some(6),
+        |rules| *rules == Some(10),
     )
     .await;
     for leader in ["n3", "n1"] {
         let transfer = async || pando(&cluster, &format!("cluster transfer {leader}"));
         wait_until("the transfer", SOON, transfer, |ran| ran.code == Some(0)).await;
-        assert!(
-            pando(&cluster, "token create x --role operator")
-                .with_code(4)
-                .stderr
-                .contains("--hold-rules")
-        );
+        pando(&cluster, &format!("token create {leader} --role viewer")).with_code(0);
+        assert_eq!(rules(&cluster), Some(10));
     }
     cluster.node("n3").kill();
-    cluster.node("n3").remove_flag("--hold-rules=6");
+    cluster.node("n3").remove_flag("--hold-rules=10");
     cluster.node("n3").start();
-    wait_until("the raise", SOON, async || rules(&cluster), |rules| *rules > Some(6)).await;
+    wait_until("the raise", SOON, async || rules(&cluster), |rules| *rules > Some(10)).await;
 
     let log = cluster.node("n3").log();
     let read = async || fs::read_to_string(&log).unwrap();
     let warns = |log: &String| log.contains("--hold-rules cannot take the cluster back");
     assert!(!warns(&read().await));
     cluster.node("n3").kill();
-    cluster.node("n3").set_flag("--hold-rules=6");
+    cluster.node("n3").set_flag("--hold-rules=10");
     cluster.node("n3").start();
     wait_until("a warning about the late flag", SOON, read, warns).await;
 }

@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
 use std::time::Duration;
 
 use pando_protocol::client::Client;
@@ -34,13 +35,13 @@ while True:
             pass
 "#;
 
-fn site(release: &str, edition: u32, database: SocketAddr) -> String {
+fn site(first_line: &str, database: SocketAddr) -> String {
     let port = database.port();
-    let pando = programs::of_release(release).join("pando");
+    let pando = programs::of_release("0.10").join("pando");
     let pando = pando.display();
     let store = format!("exec 3<>/dev/tcp/127.0.0.1/{port} && echo $(cat) >&3 && grep -q stored <&3");
     format!(
-        "edition = {edition}\nname = 'site'\n\
+        "{first_line}\nname = 'site'\n\
          [[children]]\nid = 'db'\ncommand = ['python3', '-c', '''{DATABASE}''']\nplace.stay = true\n\
          ports.main = 'auto'\nservice = {{ port = {port}, wait = '60s' }}\n\
          [[children]]\nid = 'worker'\ncount = 2\nmailbox = {{}}\n\
@@ -50,34 +51,34 @@ fn site(release: &str, edition: u32, database: SocketAddr) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn an_upgrade_from_release_0_8_and_to_edition_3_loses_no_database_row_and_no_message() {
-    upgrade_site("0.8", 2, 3).await;
+async fn an_upgrade_from_release_0_10_and_an_apply_restart_no_database_of_edition_4() {
+    upgrade_site("edition = 4").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn an_upgrade_from_release_0_9_and_to_edition_4_loses_no_database_row_and_no_message() {
-    upgrade_site("0.9", 3, 4).await;
+async fn a_database_without_an_edition_keeps_its_rows_through_the_upgrade_from_release_0_10() {
+    upgrade_site("").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn an_upgrade_from_release_0_10_restarts_no_database_and_loses_no_row_and_no_message() {
-    upgrade_site("0.10", 4, 4).await;
-}
-
-/// Upgrades a site whose spec has `edition` from a release, and then applies that spec with `next_edition`.
-async fn upgrade_site(release: &str, edition: u32, next_edition: u32) {
+/// Upgrades a site whose spec begins with this line, and then follows the changelog.
+async fn upgrade_site(first_line: &str) {
     if !needs::programs(&["python3", "bash"]) {
         return;
     }
     let (installation, cluster) = Installation::with_options(Options {
-        program: Some(programs::of_release(release).join("pando-node")),
+        program: Some(programs::of_release("0.10").join("pando-node")),
         ..Options::shipped_timers()
     })
     .await;
     let database = free_socket();
-    cluster.bring_up(&site(release, edition, database)).await;
+    let file = cluster.folder().join("site.toml");
+    std::fs::write(&file, site(first_line, database)).unwrap();
+    let mut apply = Command::new(programs::of_release("0.10").join("pando"));
+    apply.arg("apply").arg(&file).arg("--wait");
+    apply.env("PANDO_ENDPOINTS", cluster.address("n1"));
+    apply.env("PANDO_IDENTITY", cluster.folder().join("admin"));
+    assert_eq!(said(&apply.output().unwrap()).0, Some(0));
     let stop = CancellationToken::new();
     let sender = tokio::spawn(send_numbers(cluster.client_of_all(), stop.clone()));
     wait_for_further_rows(database).await;
@@ -92,23 +93,26 @@ async fn upgrade_site(release: &str, edition: u32, next_edition: u32) {
     wait_until("the new rules", SOON, rules, |rules| *rules == Some(RULES)).await;
     assert_eq!(cluster.row("/site/db").await.pid, before.pid);
 
-    let next = site(release, next_edition, database);
-    let file = cluster.folder().join("site.toml");
-    if (edition, next_edition) == (3, 4) {
+    let next = site("", database);
+    if first_line.is_empty() {
         std::fs::write(&file, &next).unwrap();
         let (_, diff) = said(&cluster.cli(&["diff", "site.toml"]));
-        assert!(diff.contains("needs a restart of /site/db: to postpone"), "{diff}");
-        std::fs::write(&file, next.replace("place.stay", "confine = false\nplace.stay")).unwrap();
+        assert!(diff.contains("/site/db") && diff.contains("confine"), "{diff}");
+        std::fs::write(
+            &file,
+            next.replace("place.stay", "confine = false\non_disconnect = 'stop'\nplace.stay"),
+        )
+        .unwrap();
         cluster.done(&["apply", "site.toml", "--wait"]);
         wait_for_further_rows(database).await;
         assert_eq!(cluster.row("/site/db").await.pid, before.pid);
     }
     std::fs::write(&file, next).unwrap();
     cluster.done(&["apply", "site.toml", "--wait"]);
-    if next_edition == edition {
+    if !first_line.is_empty() {
         assert_eq!(cluster.row("/site/db").await.pid, before.pid);
     } else {
-        // Edition 3 changes the `on_disconnect` of the database, and edition 4 confines it. So it restarts once.
+        // The defaults change the `on_disconnect` of the database, and confine it. So it restarts once.
         let after = cluster.runs_anew("/site/db", &before).await;
         assert_eq!((&after.node, after.restarts), (&before.node, 0));
     }

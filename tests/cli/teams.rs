@@ -264,40 +264,6 @@ async fn a_removed_and_revoked_node_is_refused_by_voters_and_agents_until_it_has
 }
 
 #[tokio::test]
-async fn older_rules_refuse_to_revoke_a_removed_node_and_record_no_creator() {
-    let own_flags = |node: &str| {
-        if node == "n1" {
-            vec!["--hold-rules".into(), "7".into()]
-        } else {
-            Vec::new()
-        }
-    };
-    let mut cluster = Cluster::with(Options {
-        voters: 1,
-        agents: 1,
-        own_flags,
-        ..Options::default()
-    })
-    .await;
-    wait_until(
-        "the rules",
-        SOON,
-        async || cluster.status().await,
-        |row| row.rules == Some(7),
-    )
-    .await;
-    stop_and_remove(&mut cluster, "n2").await;
-    assert!(
-        pando(&cluster, "certs revoke n2")
-            .with_code(4)
-            .stderr
-            .contains("finish the upgrade")
-    );
-    pando(&cluster, "token create ci --role viewer").with_code(0);
-    assert!(pando(&cluster, "token ls").stdout.trim_end().ends_with("unknown"));
-}
-
-#[tokio::test]
 async fn typos_in_a_revoked_name_and_in_the_path_of_a_token_are_pointed_out() {
     let cluster = cluster_with(&["t"]).await;
     pando(&cluster, "certs --ca ca --named-admin anna --operator olga=far/away").with_code(0);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pando_node_api::problems::{Observations, ProblemList, ProblemMemory};
 use pando_protocol::cause::ExitHow;
+use pando_protocol::health::HealthCoverage;
 use pando_protocol::health::HealthReport;
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::Change;
@@ -311,7 +312,7 @@ fn a_member_is_healthy_only_if_that_is_known() {
     watched.world.change(Change::Apply(larger)).unwrap();
     assert_eq!([watched.health("/t"), watched.health("/t/b")], ["not ready"; 2]);
     watched.world.settle();
-    let older = HealthReport::from_problems(&watched.list());
+    let older = HealthReport::new(HealthCoverage::Recent);
     watched.world.crash("/t/a", 1);
     watched.after(1);
     assert_eq!(older.of(&watched.world.row("/t")).name, "restarted");

@@ -1,158 +1,27 @@
-//! Tests rolling upgrades and downgrades between real builds of earlier releases and this build.
+//! Tests rolling upgrades and downgrades between the real build of the previous release and this build.
 
 mod killed_voters;
+mod too_old;
 
-use std::path::PathBuf;
 use std::process::Command;
 
 use pando_protocol::client::Client;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Change, Found, Query};
 use pando_supervision::RULES;
-use pando_tests::cluster::{Cluster, Options, SOON, free_socket, path, said, sleepers};
+use pando_tests::cluster::{Cluster, Options, SOON, path, said};
 use pando_tests::overload::{talker, waiting};
 use pando_tests::programs;
 use pando_tests::wait::{wait_until, wait_until_blocking};
 use tokio_util::sync::CancellationToken;
 
-use super::versions::{a_new_key_waits_for_upgrades_from, upgrade};
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn nodes_of_release_0_2_are_named_as_too_old_for_a_new_spec_key() {
-    a_new_key_waits_for_upgrades_from(programs::of_release("0.2").join("pando-node"), 2).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn nodes_of_release_0_6_are_named_as_too_old_for_a_new_spec_key() {
-    a_new_key_waits_for_upgrades_from(programs::of_release("0.6").join("pando-node"), 6).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_2() {
-    upgrade_under_old_and_new_leaders(programs::of_release("0.2")).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_6() {
-    upgrade_under_old_and_new_leaders(programs::of_release("0.6")).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_7() {
-    upgrade_under_old_and_new_leaders(programs::of_release("0.7")).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_8() {
-    upgrade_under_old_and_new_leaders(programs::of_release("0.8")).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_9() {
-    upgrade_under_old_and_new_leaders(programs::of_release("0.9")).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_10() {
-    upgrade_under_old_and_new_leaders(programs::of_release("0.10")).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn nodes_of_release_0_6_fail_a_task_with_binary_output_or_input_and_serve_no_service_with_allow() {
-    let program = Some(programs::of_release("0.6").join("pando-node"));
-    let mut cluster = Cluster::with(Options {
-        voters: 1,
-        agents: 1,
-        program,
-        ..Options::default()
-    })
-    .await;
-    cluster
-        .apply(&(sleepers("name = 't'", &["w"]) + "ports.http = 'auto'"))
-        .await;
-    std::fs::write(cluster.folder().join("input"), "exit 3").unwrap();
-    let run = |cluster: &Cluster, script: &str, input: &str| {
-        let input = std::fs::File::open(cluster.folder().join(input)).unwrap();
-        said(
-            &cluster
-                .cli_command(&["run", "sh", "-c", script])
-                .stdin(input)
-                .output()
-                .unwrap(),
-        )
-    };
-    assert_eq!(run(&cluster, "echo text", "/dev/null"), (Some(0), "text\n".into()));
-    assert_eq!(run(&cluster, r"printf '\351'", "/dev/null").0, Some(125));
-    assert_eq!(run(&cluster, "sleep 1; sh", "input").0, Some(125));
-
-    upgrade(&mut cluster, "n1").await;
-    let service = format!(
-        "ports.http = 'auto'\nservice = {{ port = {}, allow = '10.0.0.0/8' }}",
-        free_socket().port()
-    );
-    std::fs::write(
-        cluster.folder().join("u.toml"),
-        sleepers("name = 'u'", &["w"]) + &service,
-    )
-    .unwrap();
-    // The old agent would refuse to pass the new key on.
-    let apply = || said(&cluster.cli(&["--endpoints", cluster.address("n1"), "apply", "u.toml"]));
-    wait_until_blocking("the rules to be raised", SOON, apply, |(code, _)| *code == Some(0));
-    assert_eq!(run(&cluster, "sh", "input").0, Some(3));
-    assert_eq!(cluster.service_entry().await, "n1");
-    let nodes = || cluster.done(&["node", "ls"]);
-    wait_until_blocking("the note", SOON, nodes, |list| list.contains("too old for allow"));
-    assert!(!cluster.node("n2").log_tail(10_000).contains("accepts the clients"));
-    let new = cluster.cli_command(&[]);
-    let mut old = Command::new(programs::of_release("0.6").join("pando"));
-    old.args(["run", "echo", "text"])
-        .envs(new.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    assert_eq!(said(&old.output().unwrap()), (Some(0), "text\n".into()));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_6() {
-    go_back_to(programs::of_release("0.6"), 6).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_7() {
-    go_back_to(programs::of_release("0.7"), 7).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_8() {
-    go_back_to(programs::of_release("0.8"), 8).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
-async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_9() {
-    go_back_to(programs::of_release("0.9"), 9).await;
-}
+use super::versions::upgrade;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released programs; `.ci/long upgrades` builds them"]
 async fn a_cluster_with_hold_rules_can_be_downgraded_to_release_0_10() {
-    go_back_to(programs::of_release("0.10"), 10).await;
-}
-
-/// Upgrades a cluster that holds the rules of this release, uses it, and starts the release again.
-async fn go_back_to(release: PathBuf, version: u32) {
-    let old = release.join("pando-node");
-    let hold = format!("--hold-rules={version}");
+    let old = programs::of_release("0.10").join("pando-node");
+    let hold = "--hold-rules=10";
     let flags = vec!["--log-size".into(), "1".into()];
     let mut cluster = Cluster::with(Options {
         program: Some(old.clone()),
@@ -163,7 +32,7 @@ async fn go_back_to(release: PathBuf, version: u32) {
     cluster
         .apply("name = 't'\n[[children]]\nid = 'w'\ncount = 2\ncommand = ['mail-worker']\nmailbox = {}")
         .await;
-    cluster.node("n1").set_flag(&hold);
+    cluster.node("n1").set_flag(hold);
     for node in ["n1", "n2", "n3"] {
         upgrade(&mut cluster, node).await;
     }
@@ -184,15 +53,8 @@ async fn go_back_to(release: PathBuf, version: u32) {
     ] {
         cluster.done(&step.split(' ').collect::<Vec<_>>());
     }
-    assert_eq!(cluster.status().await.rules, Some(version));
-    if version < 7 {
-        assert!(
-            said(&cluster.cli(&["certs", "revoke", "eve"]))
-                .1
-                .contains("the cluster uses version 6")
-        );
-    }
-    cluster.node("n1").remove_flag(&hold);
+    assert_eq!(cluster.status().await.rules, Some(10));
+    cluster.node("n1").remove_flag(hold);
     for node in ["n3", "n2", "n1"] {
         cluster.node(node).terminate();
         cluster.node(node).wait_for_end();
@@ -208,7 +70,10 @@ async fn go_back_to(release: PathBuf, version: u32) {
     assert!(cluster.done(&["token", "ls"]).contains("viewer"));
 }
 
-async fn upgrade_under_old_and_new_leaders(old: PathBuf) {
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released programs; `.ci/long upgrades` builds them"]
+async fn the_old_and_the_new_cli_work_at_each_step_of_an_upgrade_from_release_0_10() {
+    let old = programs::of_release("0.10");
     let mut cluster = Cluster::with(Options {
         program: Some(old.join("pando-node")),
         flags: vec!["--log-size".into(), "1".into()],

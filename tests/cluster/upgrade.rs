@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use pando_protocol::added::OLDEST_LIVE_RULES;
 use pando_protocol::cause::CauseClass;
-use pando_protocol::client::ClientError;
 use pando_protocol::message::Change;
-use pando_protocol::rejection::Rejection;
 use pando_protocol::view::{NodeRow, NodeState, TreeRow, VoterRow};
+use pando_supervision::RULES;
 use pando_tests::cluster::{Cluster, Options, PATIENT_LEASE, SOON, path, sleepers};
 use pando_tests::programs;
-use pando_tests::rules::specs::spec_of;
 use pando_tests::wait::wait_until;
 
 /// One group that stays together, and one that spans nodes.
@@ -50,11 +49,6 @@ async fn nodes_are_replaced_one_by_one_by_another_build_as_the_manual_says() {
     across.sort();
     assert_eq!(across, ["n1", "n2", "n3"], "the group spans all nodes");
     let program = programs::folder().join("pando-node").canonicalize().unwrap();
-    assert_eq!(
-        newer_rules_hold(&cluster).await,
-        Err(1),
-        "the older build knows no mailboxes"
-    );
     let done = Arc::new(AtomicBool::new(false));
     let writing = write_all_the_time(&cluster, done.clone());
 
@@ -64,8 +58,8 @@ async fn nodes_are_replaced_one_by_one_by_another_build_as_the_manual_says() {
     let begun = endings(&cluster).await;
     for node in &order {
         assert_eq!(
-            newer_rules_hold(&cluster).await,
-            Err(1),
+            cluster.status().await.rules,
+            Some(OLDEST_LIVE_RULES),
             "before {node}: one voter of the older build is enough"
         );
         let before = endings(&cluster).await;
@@ -78,8 +72,8 @@ async fn nodes_are_replaced_one_by_one_by_another_build_as_the_manual_says() {
             );
         }
     }
-    let raised = async || newer_rules_hold(&cluster).await;
-    _ = wait_until("the rules to be raised", SOON, raised, |rules| *rules == Ok(())).await;
+    let raised = async || cluster.status().await.rules;
+    _ = wait_until("the rules to be raised", SOON, raised, |rules| *rules == Some(RULES)).await;
     let ended = endings(&cluster).await;
     for child in CHILDREN {
         let times = ended[child] - begun[child];
@@ -142,23 +136,6 @@ async fn replace(cluster: &mut Cluster, node: &str, program: PathBuf) {
     .await;
     for tree in ["/together", "/across"] {
         cluster.done(&["wait", tree]);
-    }
-}
-
-/// Whether the cluster takes what only the newer rules have; if not, the version that it says holds.
-async fn newer_rules_hold(cluster: &Cluster) -> Result<(), u32> {
-    const NEWER: &str = r#"
-name = "newer"
-[[children]]
-id = "pool"
-count = 2
-command = ["sleep", "1000"]
-"#;
-    let spec = spec_of(NEWER);
-    match cluster.change(Change::Apply(spec)).await {
-        Ok(_) => Ok(()),
-        Err(ClientError::Refused(Rejection::RulesTooOld { needed: 2, current, .. })) => Err(current),
-        Err(other) => panic!("refused for another reason: {other}"),
     }
 }
 

@@ -34,33 +34,18 @@ fn used(bytes: &[u8]) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_raft_log_file_is_preallocated_only_from_rules_version_8_on() {
-    for (rules, is_filled) in [(7, false), (8, true)] {
-        let flags = vec![format!("--hold-rules={rules}")];
-        let mut cluster = Cluster::with(Options {
-            voters: 1,
-            flags,
-            ..Options::default()
-        })
-        .await;
-        wait_until(
-            "the rules",
-            SOON,
-            async || cluster.status().await.rules,
-            |now| *now == Some(rules),
-        )
-        .await;
-        cluster.bring_up(TREE).await;
-        let newest = log_files(&cluster.node("n1").data().join("log"))
-            .pop()
-            .expect("a file of the log");
-        let bytes = fs::read(newest).expect("its bytes");
-        assert_eq!(
-            bytes.len() - used(&bytes) > 4_096,
-            is_filled,
-            "rules of version {rules}"
-        );
-    }
+async fn the_raft_log_file_is_preallocated() {
+    let mut cluster = Cluster::with(Options {
+        voters: 1,
+        ..Options::default()
+    })
+    .await;
+    cluster.bring_up(TREE).await;
+    let newest = log_files(&cluster.node("n1").data().join("log"))
+        .pop()
+        .expect("a file of the log");
+    let bytes = fs::read(newest).expect("its bytes");
+    assert!(bytes.len() - used(&bytes) > 4_096);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -185,7 +185,7 @@ impl Clients {
         let (name, acknowledged) = (format!("{kind}-{}", truth.offered), self.acknowledged.0.clone());
         let mut message = NewMessage::of(format!("{name} {}", "x".repeat(bytes)).into_bytes());
         // Of every eight messages, three in a row get the same one of two keys.
-        if truth.has_keys && truth.offered % 8 < 3 {
+        if truth.offered % 8 < 3 {
             message = message.with_key(format!("key-{}", truth.offered / 8 % 2));
             truth.keyed.insert(name.clone());
         }

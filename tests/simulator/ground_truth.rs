@@ -15,8 +15,6 @@ pub struct GroundTruth {
     pub acknowledged: BTreeSet<String>,
     /// The names of the messages that were sent with a key.
     pub keyed: BTreeSet<String>,
-    /// Whether the cluster takes keys yet.
-    pub has_keys: bool,
     /// The names of the messages that a worker has finished.
     pub handled: BTreeSet<String>,
     /// How often each poison message has crashed a worker.

@@ -77,7 +77,7 @@ impl Host for PlayedHost {
         Cgroups::default()
     }
 
-    fn confining(&self, config: &Config, _: bool) -> Confining {
+    fn confining(&self, config: &Config) -> Confining {
         let mut confining = Confining {
             hidden: vec![config.data.clone()],
             ..Confining::default()

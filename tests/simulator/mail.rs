@@ -13,9 +13,6 @@ use crate::ground_truth::GroundTruth;
 use crate::keys;
 use crate::surroundings::violate;
 
-/// From this version of the rules on, an accused message goes only to a node that has answered a node check.
-const HAS_NODE_CHECKS: u32 = 7;
-
 /// What the states of a run have shown about the mailbox of the basic trees.
 #[derive(Default)]
 pub struct MailHistory {
@@ -23,8 +20,6 @@ pub struct MailHistory {
     numbers: BTreeMap<String, u64>,
     /// The sessions that a message was delivered to, by its number.
     holders: BTreeMap<u64, BTreeSet<SessionId>>,
-    /// The sessions of the last state, if that had rules without node checks.
-    without_node_checks: BTreeSet<SessionId>,
     /// The current sessions of the last state.
     sessions: BTreeMap<NodeName, SessionId>,
 }
@@ -52,7 +47,6 @@ impl MailHistory {
                 self.holders.entry(delivery.message).or_default().insert(*id);
             }
         }
-        self.note_unseen_holders(cluster);
         self.note_instant_losses(cluster);
         for (name, kind) in dead_letters(cluster) {
             let crashes = truth.poisonings.get(&name).copied().unwrap_or(0);
@@ -99,21 +93,6 @@ impl MailHistory {
                 self.holders.entry(number.to_owned()).or_default().insert(*id);
             }
         }
-    }
-
-    /// Without a node check, a message can go from a lost session to one that ends in the same step. No state shows that.
-    fn note_unseen_holders(&mut self, cluster: &Cluster) {
-        let current: BTreeSet<SessionId> = cluster.nodes.values().filter_map(|node| node.current).collect();
-        let ended = &self.without_node_checks - &current;
-        self.holders
-            .values_mut()
-            .filter(|all| !all.is_disjoint(&ended))
-            .for_each(|all| all.extend(&ended));
-        self.without_node_checks = if cluster.head.rules < HAS_NODE_CHECKS {
-            current
-        } else {
-            BTreeSet::new()
-        };
     }
 }
 

@@ -1,6 +1,5 @@
 //! Checks that drains, updates, restarts and moves stop one server at a time, and finish.
 
-use pando_protocol::added::DEPLOYING;
 use pando_protocol::ids::{NodeName, Path};
 use pando_supervision::cluster::{Run, StopReason};
 use pando_supervision::{Cluster, EventKind};
@@ -26,7 +25,7 @@ pub fn takes_turns(before: &Cluster, after: &Cluster) {
         .filter(is_regular)
         .filter(|path| taken.first() != Some(path));
     let away = others.find(|path| taken.contains(path) || !(serves(before, path) || serves(after, path)));
-    if let Some((first, away)) = taken.first().zip(away).filter(|_| before.head.rules >= DEPLOYING.since) {
+    if let Some((first, away)) = taken.first().zip(away) {
         violate(
             "planned work takes turns",
             format!("{first} is stopped while {away} is away"),

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use pando_node_consensus::types::LogId;
-use pando_protocol::added::KEYS;
 use pando_protocol::handover::HANDOVER_LEASE;
 use pando_rules_harness::invariants;
 use pando_supervision::Cluster;
@@ -71,8 +70,6 @@ impl Safety {
             machines
                 .iter()
                 .for_each(|machine| the_log_covers_the_lease(machine, newest));
-            truth.has_keys =
-                newest.head.rules >= KEYS.since && newest.nodes.values().all(|node| node.rules >= KEYS.since);
             truth
                 .new_crashes
                 .drain(..)

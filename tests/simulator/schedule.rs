@@ -28,8 +28,8 @@ pub const WAN_SCALE: u64 = 10;
 /// A log of this size makes voters take and send snapshots.
 pub const SMALL_LOG_BYTES: u64 = 2 << 10;
 
-/// The rules of the last five releases. The newest is drawn most often, and two scenarios have seeds that must draw 6.
-const RELEASED_RULES: [u32; 8] = [7, 8, 9, 6, 10, 10, 10, 6];
+/// The rules with which a cluster may begin its upgrade.
+const RELEASED_RULES: [u32; 1] = [pando_protocol::added::OLDEST_LIVE_RULES];
 
 /// The shape of a cluster. The voters come first, and then the agents. The last agent may be made a voter.
 #[derive(Debug, Clone)]

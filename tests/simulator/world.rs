@@ -297,8 +297,7 @@ impl World {
                         self.clients.revise_and_revert(fault.at);
                     }
                 }
-                // Older rules would restart all servers at once.
-                FaultKind::Restart if self.truth.has_keys => self.clients.deploy(None, 0),
+                FaultKind::Restart => self.clients.deploy(None, 0),
                 FaultKind::Move => self.clients.move_servers_off(index),
                 FaultKind::Transfer => {
                     self.clients.transfer(index);

@@ -151,11 +151,11 @@ impl Cluster {
         let holds_rules = own_flags
             .chain(options.flags.clone())
             .any(|flag| flag.starts_with("--hold-rules"));
-        // Until a new cluster has raised its rules, it refuses mailboxes, tokens and much else. Other programs may know other rules.
+        // Until a new cluster has raised its rules, it refuses the newest features. Other programs may know other rules.
         if options.program.is_none() && !holds_rules {
             let rules = async || cluster.status().await.rules;
             wait_until("the rules to be raised", SOON, rules, |rules| {
-                rules.is_none_or(|version| version > 1)
+                *rules == Some(pando_supervision::RULES)
             })
             .await;
         }

@@ -59,11 +59,10 @@ fn the_name_of_a_token_is_free_again_once_it_has_expired_or_was_revoked() {
 }
 
 #[test]
-fn the_number_of_tokens_is_limited_and_older_rules_have_none() {
+fn the_number_of_tokens_is_limited() {
     let mut cluster = Cluster::default();
     let mut is_accepted = |number: u16| {
         let command = by_ada(number.into(), create(&format!("t{number}"), number));
-        assert!(command.readable_under(4).is_err());
         apply(&mut cluster, at(0), command).outcome.is_ok()
     };
     assert_eq!((1..2_000).take_while(|number| is_accepted(*number)).count(), MAX_TOKENS);

@@ -131,7 +131,6 @@ fn a_cluster_id_never_changes_and_a_backup_does_not_carry_one() {
         .iter()
         .for_each(|step| take(&mut new, 7, step).unwrap());
     assert_eq!(new.sim.cluster.head.cluster_id, Some(ClusterId(3)));
-    assert!(Command::Identify(ClusterId(1)).readable_under(6).is_err());
 }
 
 #[test]

@@ -4,7 +4,6 @@ use pando_protocol::cause::{CauseClass, ExitHow};
 use pando_protocol::job::{JobAction, JobRow};
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Change, DifferenceKind};
-use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Enforcement, NodeAbilities, TreeSpec};
 use pando_protocol::view::{State, Verdict};
@@ -479,15 +478,6 @@ fn a_cron_job_holds_up_only_the_children_that_name_it() {
     world.crash(JOB, 0);
     world.settle();
     assert!(world.is_ready("/u/of-job"));
-}
-
-#[test]
-fn older_rules_refuse_jobs() {
-    let mut sim = World::at_first_version().sim;
-    for change in [Change::Apply(cron("")), Change::Job(path(JOB), JobAction::Run)] {
-        let refusal = Command::Write(sim.write(1, change)).readable_under(6).unwrap_err();
-        assert!(matches!(refusal, Rejection::RulesTooOld { needed: 7, .. }), "{refusal}");
-    }
 }
 
 #[test]

@@ -555,24 +555,6 @@ fn state_is_listed_backed_up_and_never_deleted_by_accident() {
 #[test]
 fn older_nodes_never_see_a_key() {
     let mut actors = Actors::new("mailbox = {}");
-    let plain = Change::Send {
-        to: path(WORKER),
-        messages: vec![message("a1")],
-        asks: None,
-    };
-    let result = actors.0.report(
-        WORKER,
-        Observation::Settled(vec![Settlement {
-            hand: 1,
-            word: store("1"),
-        }]),
-    );
-    for command in [actors.0.write(plain), result] {
-        assert!(matches!(
-            command.readable_under(6),
-            Err(Rejection::RulesTooOld { needed: 7, .. })
-        ));
-    }
     actors.node_knows(6);
     actors.0.change(Change::send(path(WORKER), vec![message("a1")], None));
     assert!(actors.held().is_empty() && actors.blocked().contains("n1, which is too old"));

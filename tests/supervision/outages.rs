@@ -5,7 +5,6 @@ use std::time::Duration;
 use pando_protocol::cause::{CauseClass, Exit, ExitHow};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Change, DifferenceKind};
-use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Signal, TreeSpec, Work};
 use pando_protocol::view::State;
@@ -394,14 +393,9 @@ fn a_stop_by_the_guard_is_no_crash() {
 }
 
 #[test]
-fn older_voters_and_agents_never_get_a_child_that_outlives_its_lease() {
+fn older_agents_never_get_a_child_that_outlives_its_lease() {
     for keys in [CONTINUE, PATIENT] {
         let mut world = World::new(&["n1"]);
-        let write = Command::Write(world.sim.write(1, Change::Apply(spec(keys))));
-        assert!(matches!(
-            write.readable_under(6),
-            Err(Rejection::RulesTooOld { needed: 7, .. })
-        ));
         let session = world.sim.cluster.nodes[&node("n1")].current.unwrap();
         world.command(Command::NodeKnows {
             node: node("n1"),
@@ -409,12 +403,11 @@ fn older_voters_and_agents_never_get_a_child_that_outlives_its_lease() {
             rules: 6,
             enforces: None,
         });
-        world.apply(&spec(keys));
+        world.apply(&spec(&format!("{keys}\nconfine = false")));
         let waiting = world.row("/t/a").waiting.unwrap();
         assert!(
             waiting.contains("too old for") && waiting.contains("on_disconnect"),
             "{waiting}"
         );
     }
-    assert_eq!(EndProof::of_lease(LEASE, 6), EndProof::Lease);
 }

@@ -8,6 +8,7 @@ mod stories;
 
 use std::sync::LazyLock;
 
+use pando_rules_harness::rules::command_versions::is_written_under;
 use pando_rules_harness::rules::recorded::{self, Recorded, final_hash};
 use pando_supervision::{Cluster, Command, RULES};
 
@@ -45,7 +46,7 @@ fn a_recorded_log_is_one_that_a_cluster_of_its_version_could_have_written() {
     for Recorded { name, version, log, .. } in LOGS.iter() {
         let mut rules = Cluster::default().head.rules;
         for (index, (_, command)) in log.iter().enumerate() {
-            assert_eq!(command.readable_under(rules), Ok(()), "entry {index} of {name}");
+            assert!(is_written_under(command, rules), "entry {index} of {name}");
             if let Command::RaiseRules(raised) = command {
                 rules = rules.max(*raised);
             }

@@ -322,7 +322,7 @@ fn a_unique_follow_up_with_a_delay_makes_its_message_a_dead_letter() {
 }
 
 #[test]
-fn older_rules_refuse_the_flag_and_treat_its_header_in_their_logs_as_any_other() {
+fn older_rules_treat_the_header_of_the_flag_in_their_logs_as_any_other() {
     let mut queue = Queue::empty(9);
     queue.set("");
     let literal = Change::Send {
@@ -330,13 +330,6 @@ fn older_rules_refuse_the_flag_and_treat_its_header_in_their_logs_as_any_other()
         messages: vec![unique("a1"), unique("a2")],
         asks: None,
     };
-    for change in [Change::send(path(JOBS), vec![unique("a1")], None), literal.clone()] {
-        let command = queue.load.write(change);
-        assert!(matches!(
-            command.readable_under(9),
-            Err(Rejection::RulesTooOld { needed: 10, .. })
-        ));
-    }
     assert!(matches!(queue.request(literal), Ok(Some(MailChanged::Sent(sent))) if sent.accepted == 2));
     queue.step(Command::RaiseRules(RULES));
     accept(&mut queue, "a3");

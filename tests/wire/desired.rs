@@ -33,7 +33,7 @@ fn follow(log: &Log, look_every: u64) -> usize {
         for (node, id) in sessions.filter(|_| index % look_every == 0) {
             let (sent, known) = streams
                 .entry(id)
-                .or_insert_with(|| (SentAssignments::nothing((id, 1), true), Assignments::default()));
+                .or_insert_with(|| (SentAssignments::nothing((id, 1)), Assignments::default()));
             match sent.next(node, &cluster, index) {
                 Some(LeaderWord::Desired(whole)) => *known = Assignments::of(&whole),
                 Some(LeaderWord::Changes(changes)) => {

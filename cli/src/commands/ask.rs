@@ -19,7 +19,7 @@ use pando_protocol::sentences;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::commands::send::content::{self, Labels};
-use crate::connection::{Connection, SendMode, is_too_old, with};
+use crate::connection::{Connection, SendMode, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::terminal::ProgressLine;
@@ -127,7 +127,7 @@ impl AwaitedReply {
     /// Waits until there is a reply, or will be none.
     ///
     /// The node reports the end of the message at once. The reads beside that show the attempts, and find the reply if
-    /// the node is too old, too busy or gone.
+    /// the node is too busy or gone.
     async fn reply(&self, connection: &Connection) -> Result<Option<Payload>, Failure> {
         let mut ask = AskWatch::new(self.timeout, self.fail_fast, self.is_new);
         let reads_end = self.begun + ask.reads_end(self.begun.elapsed());
@@ -169,13 +169,12 @@ impl AwaitedReply {
         }
     }
 
-    /// Returns once the node reports that the message is no longer open. With an older node, it never returns.
+    /// Returns once the node reports that the message is no longer open.
     async fn until_ended(&self, connection: &Connection) -> Asked {
         loop {
             let asked_at = Instant::now();
             let within = self.timeout.saturating_sub(self.begun.elapsed()).min(LONGEST_HOLD);
             match connection.await_reply(self.path.clone(), self.number, within).await {
-                Err(failure) if is_too_old(&failure) => return std::future::pending().await,
                 Ok(Asked::Open { .. }) | Err(_) => sleep_until(asked_at + HOLD_AT_MOST_EVERY).await,
                 Ok(ended) => return ended,
             }
@@ -245,7 +244,7 @@ mod tests {
     }
 
     /// A cluster that accepts one message. Its reads get these answers in turn, and then the last one again and again.
-    /// It answers a request to wait with `awaited`. Without that, it refuses like an older node.
+    /// It answers a request to wait with `awaited`. Without that, it refuses that request.
     fn cluster(answers: Vec<Asked>, awaited: Option<Asked>) -> ScriptedCluster {
         let answered = AtomicU32::new(0);
         ScriptedCluster::start(1, move |call, _| {

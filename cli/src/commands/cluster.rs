@@ -4,7 +4,6 @@ mod members;
 mod snapshot;
 
 use clap::{Args, Subcommand};
-use pando_protocol::added::CLUSTER_ID;
 use pando_protocol::ids::{ClusterId, NodeName};
 use pando_protocol::json::{ClusterJson, ClusterStatusJson};
 use pando_protocol::view::{BuildRow, ClusterRow, VoterRow};
@@ -58,12 +57,7 @@ impl ClusterCommand {
 async fn status(target: &Target, reading: Reading) -> Result<(), Failure> {
     let (read, id) = with(target, async |connection| {
         let read = connection.cluster(reading.freshness()).await?;
-        let id = if read.value.rules >= Some(CLUSTER_ID.since) {
-            connection.cluster_id().await
-        } else {
-            None
-        };
-        Ok((read, id))
+        Ok((read, connection.cluster_id().await))
     })
     .await?;
     match reading.output {

@@ -73,21 +73,18 @@ impl LogsCommand {
             colour: output::wants_colour(),
             child_colour: output::allows_colour(),
         };
-        let mut new = Vec::new();
         let take = |item| {
-            progress.borrow_mut().receive(item, &mut new);
+            progress.borrow_mut().receive(&item);
             let mut text = String::new();
-            for item in new.drain(..) {
-                match (item, output) {
-                    (Item::Log(line), OutputFormat::Table) => layout.append(&line, &mut text),
-                    (Item::Log(line), OutputFormat::Json) => text += &output::json_line(&LogJson::new(line, &path))?,
-                    (Item::Note(note), _) => stderr::eprint_message(format_args!("pando: {note}")),
-                    (Item::Backup(_) | Item::LogStart { .. } | Item::Event(_) | Item::Failed(_), _) => {}
-                }
+            match (item, output) {
+                (Item::Log(line), OutputFormat::Table) => layout.append(&line, &mut text),
+                (Item::Log(line), OutputFormat::Json) => text += &output::json_line(&LogJson::new(line, &path))?,
+                (Item::Note(note), _) => stderr::eprint_message(format_args!("pando: {note}")),
+                (Item::Backup(_) | Item::LogStart { .. } | Item::Event(_) | Item::Failed(_), _) => {}
             }
             Ok(text)
         };
-        let call = |again| progress.borrow_mut().request(again).into();
+        let call = |again| progress.borrow().request(again).into();
         let shown = with(target, async |connection| {
             following::run(connection, follow, call, take).await
         })

@@ -4,7 +4,7 @@ use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::ids::{Path, TreeName};
-use pando_protocol::message::{Change, Freshness};
+use pando_protocol::message::Change;
 use pando_protocol::view::SpecRow;
 
 use crate::connection::{Connection, Read, Reading, with};
@@ -14,9 +14,6 @@ use crate::output::{OutputFormat, Table};
 use crate::values::LeftoverFlags;
 use crate::waiting::WaitFlags;
 use crate::{differences, output, spec_input, stderr, timestamp, values};
-
-/// Under older rules, the mark of a spec says only that its updates have finished.
-const GOOD_SPECS_SINCE: u32 = 9;
 
 /// Restores the last good spec of a tree, at the pace of its rolling updates
 ///
@@ -108,23 +105,15 @@ impl RevertCommand {
     async fn list(&self, connection: &Connection, tree: &TreeName) -> Result<(), Failure> {
         let read = connection.specs(tree.clone()).await?;
         match self.output {
-            OutputFormat::Table => {
-                let knows_good = connection.has_rules(GOOD_SPECS_SINCE, Freshness::Stale).await;
-                let mark = if knows_good.unwrap_or(true) {
-                    "GOOD"
-                } else {
-                    "ROLLED OUT"
-                };
-                output::emit(&render(&read.value, mark, output::wants_colour()))?;
-            }
+            OutputFormat::Table => output::emit(&render(&read.value, output::wants_colour()))?,
             OutputFormat::Json => output::emit_json(&read.value)?,
         }
         Reading::default().judge(&read.view)
     }
 }
 
-fn render(rows: &[SpecRow], mark: &'static str, colour: bool) -> String {
-    let mut table = Table::new(["SPEC", "APPLIED", mark, "ROLE"]);
+fn render(rows: &[SpecRow], colour: bool) -> String {
+    let mut table = Table::new(["SPEC", "APPLIED", "GOOD", "ROLE"]);
     for SpecRow {
         number,
         applied,

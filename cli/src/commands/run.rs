@@ -6,7 +6,6 @@ pub(super) mod interrupts;
 mod process;
 mod streams;
 pub(super) mod task;
-mod task_output;
 pub(super) mod terminal;
 
 use std::time::Duration;

@@ -179,7 +179,7 @@ fn timing(when: Option<SendTime>, due: Option<u64>) -> String {
     }
 }
 
-/// What has become of the one earlier message with the same id. An older cluster does not say.
+/// What has become of the one earlier message with the same id.
 fn state_of(duplicates: Duplicates) -> &'static str {
     match duplicates {
         Duplicates { dead: 1.., .. } => "; it is a dead letter: redrive it, or purge it and send again",

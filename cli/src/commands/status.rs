@@ -10,7 +10,7 @@ use pando_protocol::safe_text::one_line;
 use pando_protocol::view::{NodeState, State, TreeRow, Verdict};
 
 use crate::commands::tree::{and_asleep, shown_state, style_of};
-use crate::connection::{Connection, Read, Reading, is_too_old, with};
+use crate::connection::{Connection, Read, Reading, with};
 use crate::context::Target;
 use crate::exit::{Code, Failure};
 use crate::output::{self, Cell, OutputFormat, Style, Table};
@@ -50,7 +50,7 @@ impl StatusCommand {
         };
         if !self.check {
             printed?;
-            _ = listed.err().filter(|failure| !is_too_old(failure)).map(Failure::report);
+            _ = listed.err().map(Failure::report);
             return self.reading.judge(&glance.view);
         }
         // A closed pipe counts as success, so the verdict comes first.
@@ -83,7 +83,7 @@ async fn read(
     let own = connection.own_trouble(&view.answered_by);
     let mut cluster =
         ClusterJson::from(cluster.value).with_troubles(troubles?.into_iter().chain(own.clone()).collect());
-    cluster.lease_ms = lease?.map(|lease| lease.as_millis() as u64);
+    cluster.lease_ms = Some(lease?.as_millis() as u64);
     let mut status = StatusJson {
         cluster,
         nodes: nodes.value,
@@ -144,7 +144,7 @@ fn without_answer(failure: Failure) -> Failure {
     }
 }
 
-/// The problems, or the troubles if the cluster is too old for that list.
+/// The problems, or the troubles if that list could not be read.
 fn warnings(cluster: &ClusterJson, colour: bool) -> String {
     let warning = |severity: Severity, what: &str, advice: &str| {
         format!(

@@ -8,44 +8,21 @@ use pando_protocol::token::{ListedToken, Revocation};
 use pando_protocol::trouble::Trouble;
 use pando_protocol::{human, sentences};
 
-use super::{CALL_LIMIT, Connection, Read, is_too_old, unexpected};
+use super::{CALL_LIMIT, Connection, Read, unexpected};
 use crate::exit::Failure;
 
 /// A node needs a few seconds to begin using a new certificate.
 const RENEWAL_LIMIT: Duration = CALL_LIMIT.saturating_mul(2);
 
 impl Connection {
-    /// The tokens, with their creators if the cluster is new enough.
+    /// The tokens, with their creators.
     pub async fn listed_tokens(&self, freshness: Freshness) -> Result<Read<Vec<ListedToken>>, Failure> {
-        let take = |found| {
-            if let Found::ListedTokens(all) = found {
-                Some(all)
-            } else {
-                None
-            }
-        };
-        match self.read(Query::ListedTokens, freshness, take).await {
-            Err(failure) if is_too_old(&failure) => {
-                let Read { value, view } = self.tokens(freshness).await?;
-                Ok(Read {
-                    value: value.into_iter().map(|token| ListedToken::new(token, None)).collect(),
-                    view,
-                })
-            }
-            read => read,
-        }
+        self.read(Query::ListedTokens, freshness, found!(ListedTokens)).await
     }
 
     /// The revoked certificates.
     pub async fn revocations(&self, freshness: Freshness) -> Result<Read<Vec<Revocation>>, Failure> {
-        let take = |found| {
-            if let Found::Revocations(all) = found {
-                Some(all)
-            } else {
-                None
-            }
-        };
-        self.read(Query::Revocations, freshness, take).await
+        self.read(Query::Revocations, freshness, found!(Revocations)).await
     }
 
     /// The certificate that a node shows, after it has installed `new`.

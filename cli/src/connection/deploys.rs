@@ -19,13 +19,7 @@ impl Connection {
         with_secrets: bool,
         freshness: Freshness,
     ) -> Result<Read<TreeSpec>, Failure> {
-        let take = |found| {
-            if let Found::Spec(spec) = found {
-                Some(*spec)
-            } else {
-                None
-            }
-        };
+        let take = found!(*Spec);
         let ask = |with_secrets| {
             self.read(
                 Query::Spec {
@@ -45,28 +39,10 @@ impl Connection {
         }
     }
 
-    /// How far the work at and below a path is. An older cluster only says whether its children are ready.
+    /// How far the work at and below a path is.
     pub async fn deployment(&self, path: Path) -> Result<Read<Deployment>, Failure> {
-        let take = |found| {
-            if let Found::Deployment(deployment) = found {
-                Some(*deployment)
-            } else {
-                None
-            }
-        };
-        match self
-            .read(Query::Deployment(path.clone()), Freshness::Linearizable, take)
+        self.read(Query::Deployment(path), Freshness::Linearizable, found!(*Deployment))
             .await
-        {
-            // An older leader cannot read the query, so nobody confirms the answer of a newer voter.
-            Ok(read) if read.view.confirmed => return Ok(read),
-            Err(failure) if !is_too_old(&failure) => return Err(failure),
-            Ok(_) | Err(_) => {}
-        }
-        self.settled(path).await.map(|Read { value, view }| Read {
-            value: Deployment::new(value),
-            view,
-        })
     }
 
     /// The stored events after the one with this number.
@@ -89,21 +65,7 @@ impl Connection {
 
     /// The moves that would reach a goal.
     pub async fn moves(&self, goal: MoveGoal) -> Result<Read<Vec<Move>>, Failure> {
-        let take = |found| {
-            if let Found::Moves(moves) = found {
-                Some(moves)
-            } else {
-                None
-            }
-        };
-        self.read(Query::Moves(goal), Freshness::Linearizable, take).await
+        self.read(Query::Moves(goal), Freshness::Linearizable, found!(Moves))
+            .await
     }
-}
-
-/// Whether a request was refused because a node does not know it.
-pub fn is_too_old(failure: &Failure) -> bool {
-    matches!(
-        failure.rejection(),
-        Some(Rejection::BadRequest(_) | Rejection::RulesTooOld { .. })
-    )
 }

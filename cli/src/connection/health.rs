@@ -5,17 +5,13 @@ use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Freshness, Query, ViewAge};
 use pando_protocol::problem::Problem;
 
-use super::{Connection, Read, is_too_old};
+use super::{Connection, Read};
 use crate::exit::Failure;
 
 impl Connection {
     /// The problems of the cluster, or those at and below a path.
     pub async fn problems_at(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<Problem>>, Failure> {
-        let take = |found| match found {
-            Found::Problems(problems) => Some(problems),
-            _ => None,
-        };
-        self.read(Query::Problems(at), freshness, take).await
+        self.read(Query::Problems(at), freshness, found!(Problems)).await
     }
 
     /// The health of members whose rows were just read with this view. If it cannot be read, none of them is healthy.
@@ -28,18 +24,7 @@ impl Connection {
         } else {
             Freshness::Stale
         };
-        let take = |found| match found {
-            Found::Health(report) => Some(report),
-            Found::Problems(problems) => Some(HealthReport::from_problems(&problems)),
-            _ => None,
-        };
-        // An older node lists the problem of a worker at its pool.
-        let tree = scope.path().map(|path| Path::root(&path.tree()));
-        let mut answer = self.read(Query::Health(scope), freshness, take).await;
-        if answer.as_ref().is_err_and(is_too_old) {
-            answer = self.read(Query::Problems(tree), freshness, take).await;
-        }
-        match answer {
+        match self.read(Query::Health(scope), freshness, found!(Health)).await {
             Ok(read) if read.view.has_leader() => read.value,
             _ => HealthReport::new(HealthCoverage::Partial),
         }

@@ -46,14 +46,7 @@ pub enum SendMode {
 impl Connection {
     /// The mailboxes at and below a path, or all.
     pub async fn mailboxes(&self, at: Option<Path>, freshness: Freshness) -> Result<Read<Vec<MailboxRow>>, Failure> {
-        let take = |found| {
-            if let Found::Mailboxes(rows) = found {
-                Some(rows)
-            } else {
-                None
-            }
-        };
-        self.read(Query::Mailboxes(at), freshness, take).await
+        self.read(Query::Mailboxes(at), freshness, found!(Mailboxes)).await
     }
 
     /// The dead letters of a mailbox after the one with the number `after`: as many as one answer holds, none where there are no
@@ -165,11 +158,7 @@ impl Connection {
     /// How many messages of each last error a purge would take.
     pub async fn last_errors(&self, of: &Path, among: Purgeable) -> Result<Read<ErrorCounts>, Failure> {
         let query = Query::LastErrors { of: of.clone(), among };
-        let take = |found| match found {
-            Found::LastErrors(counts) => Some(counts),
-            _ => None,
-        };
-        self.read(query, Freshness::Linearizable, take).await
+        self.read(query, Freshness::Linearizable, found!(LastErrors)).await
     }
 
     /// A page of the keys that have state or messages. It is empty if there are none after the key `after`.

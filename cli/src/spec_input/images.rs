@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::anyhow;
 use clap::Args;
-use pando_protocol::added::ARCHITECTURES;
 use pando_protocol::files::Checksum;
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::message::Freshness;
@@ -189,7 +188,6 @@ async fn pull_missing(connection: &Connection, sources: &mut SpecSources) -> Res
         return Ok(versions);
     }
     let cluster = connection.cluster(Freshness::Stale).await?.value;
-    refuse_old_nodes(&cluster)?;
     let architectures = architectures(connection, &cluster).await?;
     let mut pulled = BTreeMap::new();
     for (path, name) in missing {
@@ -205,19 +203,6 @@ async fn pull_missing(connection: &Connection, sources: &mut SpecSources) -> Res
         versions.insert(path, pulled[&reference].clone());
     }
     Ok(versions)
-}
-
-/// The cluster would refuse the name too, but only after the whole transfer.
-fn refuse_old_nodes(cluster: &ClusterRow) -> Result<(), Failure> {
-    let needed = ARCHITECTURES.since;
-    let mut builds = cluster.builds.iter().filter_map(|row| row.build.as_ref());
-    if cluster.rules < Some(needed) && builds.any(|build| build.rules < needed) {
-        return Err(Failure::refused(anyhow!(
-            "some nodes are too old for an image from a registry: upgrade them, or save the image with `docker save -o \
-             app.tar NAME`, and write image = \"app.tar\""
-        )));
-    }
-    Ok(())
 }
 
 /// The architectures of the nodes that can run images, including those that are down. If there is no such node yet, the

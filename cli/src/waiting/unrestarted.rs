@@ -106,9 +106,6 @@ impl NodeWatch {
             if let Some(live) = &row.live {
                 run.take_answer(expected, live, asked);
             }
-            if run.is_on_old_node && expected.awaits_reload {
-                unconfirmed_files.push(row.path.clone());
-            }
             match &run.progress {
                 Progress::Done(None) => {}
                 Progress::Done(Some(Ok(()))) => _ = checks.entry(child).or_insert(Ok(())),

@@ -21,7 +21,7 @@ use std::os::unix::net::{SocketAddr, UnixListener as StdUnixListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::future::BoxFuture;
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -48,8 +48,6 @@ const NAME_BYTES: usize = 107;
 #[derive(Debug)]
 pub struct NodeSocket {
     listener: StdUnixListener,
-    /// Listens on the name filled up with zero bytes, if a handover has brought the short name of release 0.8 or 0.9.
-    padded: Option<StdUnixListener>,
     name: String,
     /// The connections that outlive a handover.
     paused: Vec<PausedConnection>,
@@ -71,7 +69,6 @@ impl NodeSocket {
         let name = format!("{unique:x<NAME_BYTES$}");
         Ok(Self {
             listener: listen(&name)?,
-            padded: None,
             name: format!("@{name}"),
             paused: Vec::new(),
         })
@@ -90,7 +87,6 @@ impl NodeSocket {
     async fn accept_children(self, api: Arc<Api>, handover: CancellationToken) -> io::Result<Self> {
         let listener = UnixListener::from_std(self.listener)
             .inspect_err(|error| tracing::error!(%error, "children cannot send through this node: restart it"))?;
-        let padded = self.padded.map(UnixListener::from_std).transpose()?;
         let state = Arc::new(SocketState {
             api,
             long_lines: Semaphore::new(LONG_LINES),
@@ -105,20 +101,13 @@ impl NodeSocket {
         let mut paused = Vec::new();
         state
             .handover
-            .run_until_cancelled(accept(
-                &listener,
-                padded.as_ref(),
-                &state,
-                &mut connections,
-                &mut paused,
-            ))
+            .run_until_cancelled(accept(&listener, &state, &mut connections, &mut paused))
             .await;
         while let Some(ended) = connections.join_next().await {
             paused.extend(ended.ok().flatten());
         }
         Ok(Self {
             listener: listener.into_std()?,
-            padded: padded.map(UnixListener::into_std).transpose()?,
             name: self.name,
             paused,
         })
@@ -131,28 +120,15 @@ fn listen(name: &str) -> io::Result<StdUnixListener> {
     Ok(listener)
 }
 
-/// Listens where Node.js 20 looks for the socket with this value of `$PANDO_NODE_SOCKET`, if that is another place.
-fn listen_padded(name: &str) -> Option<StdUnixListener> {
-    let short = name.strip_prefix('@').filter(|name| name.len() < NAME_BYTES)?;
-    listen(&format!("{short:\0<NAME_BYTES$}"))
-        .inspect_err(|error| tracing::warn!(%error, "Node.js 20 cannot send through this node: restart the node"))
-        .ok()
-}
-
 async fn accept(
     listener: &UnixListener,
-    padded: Option<&UnixListener>,
     state: &Arc<SocketState>,
     connections: &mut JoinSet<Option<PausedConnection>>,
     paused: &mut Vec<PausedConnection>,
 ) {
     let unknown = Arc::new(Semaphore::new(UNKNOWN_CONNECTIONS));
     while let Ok(place) = unknown.clone().acquire_owned().await {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            Some(accepted) = OptionFuture::from(padded.map(UnixListener::accept)) => accepted,
-        };
-        match accepted.and_then(|(stream, _)| stream.into_std()) {
+        match listener.accept().await.and_then(|(stream, _)| stream.into_std()) {
             Ok(stream) => {
                 let new = PausedConnection {
                     stream,

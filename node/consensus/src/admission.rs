@@ -6,7 +6,6 @@ mod capacities;
 use std::collections::BTreeSet;
 
 use pando_node_host::memory::Capacity;
-use pando_protocol::added::LARGE_MAILBOXES;
 use pando_protocol::backup::{RestoreAction, TreeStep};
 use pando_protocol::codec;
 use pando_protocol::deploy::PlannedChange;
@@ -118,7 +117,7 @@ pub fn is_memory_short(cluster: &Cluster, capacities: &Capacities) -> bool {
 pub fn capacity_command(cluster: &Cluster, capacities: &Capacities) -> Option<Command> {
     let held = cluster.head.mail_bytes;
     let is_restoring = cluster.restore.is_some();
-    if (held < ALWAYS_ADMITTED_BYTES / 2 && !is_restoring) || cluster.head.rules < LARGE_MAILBOXES.since {
+    if held < ALWAYS_ADMITTED_BYTES / 2 && !is_restoring {
         return None;
     }
     let beside_mail = weight(cluster) - held;

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use pando_node_host::builds::Builds;
 use pando_node_host::transport::detour::Detours;
-use pando_protocol::added::{SKIPPED_NUMBERS, SUSPECT_NODES};
 use pando_protocol::ids::NodeName;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{MemberChange, Write};
@@ -580,12 +579,9 @@ impl Control {
         self.send(command, Some(epoch)).await
     }
 
-    /// Queues the command that skips to [`Self::floor`], if the state is below it and the rules allow that.
+    /// Queues the command that skips to [`Self::floor`], if the state is below it.
     pub async fn skip_numbers(&self, epoch: u64) {
-        let is_due = |floor: &NumberFloor| {
-            let cluster = &self.published.borrow().cluster;
-            cluster.head.rules >= SKIPPED_NUMBERS.since && !floor.is_reached_by(cluster)
-        };
+        let is_due = |floor: &NumberFloor| !floor.is_reached_by(&self.published.borrow().cluster);
         if let Some(floor) = self.floor.filter(is_due) {
             drop(self.submit_in(epoch, Command::SkipNumbers(floor)).await);
         }
@@ -612,14 +608,11 @@ impl Control {
         Some(node.sessions.get(&node.current?)?.lease)
     }
 
-    /// Queues the command that records the length of a lease, if the state lacks it and the rules allow that. Call
+    /// Queues the command that records the length of a lease, if the state lacks it. Call
     /// this before a command that may end a session.
     pub async fn note_lease(&self, configured: Duration) {
         let lease = self.lease_in_use(configured);
-        let is_due = {
-            let head = &self.published.borrow().cluster.head;
-            head.rules >= SUSPECT_NODES.since && head.loss_watch.lease != lease
-        };
+        let is_due = self.published.borrow().cluster.head.loss_watch.lease != lease;
         if is_due {
             drop(self.submit(Command::NoteLease(lease), None).await);
         }

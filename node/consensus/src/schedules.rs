@@ -1,6 +1,5 @@
 //! Finds the scheduled messages that are due by the leader's wall clock, and computes the next cron times.
 
-use pando_protocol::added::OWED_TIMES;
 use pando_protocol::cron::CronTimes;
 use pando_protocol::spec::{Missed, ScheduleSpec};
 use pando_supervision::state::schedules::{
@@ -75,11 +74,10 @@ pub fn due_command(
         .iter()
         .rev()
         .take_while(|(handled, _)| is_far_ahead(*handled, now));
-    let keeps_times = cluster.head.rules >= OWED_TIMES.since;
     let steps: Vec<_> = due
         .chain(ahead)
         .take(STEPS_AT_ONCE)
-        .map(|(_, id)| step(id, &timetable.schedules[id], now, keeps_times))
+        .map(|(_, id)| step(id, &timetable.schedules[id], now))
         .collect();
     (is_due || !steps.is_empty()).then(|| Command::SendDue {
         is_memory_short: !steps.is_empty() && is_memory_short(),
@@ -91,13 +89,12 @@ fn is_far_ahead(handled: u64, now: u64) -> bool {
     handled.saturating_sub(now) > CORRECTION_MILLIS
 }
 
-fn step(id: &ScheduleId, schedule: &Schedule, now: u64, keeps_times: bool) -> ScheduleStep {
+fn step(id: &ScheduleId, schedule: &Schedule, now: u64) -> ScheduleStep {
     let spec = &schedule.spec;
     let from = schedule.position.clone();
     let missed_up_to = now.saturating_sub(spec.missed_after.as_millis() as u64);
     let (reason, handled) = match (&from.next, spec.missed) {
         _ if is_far_ahead(from.latest(), now) => (StepReason::ClockCorrected, from.handled.min(now)),
-        (NextTime::Failed(_), _) if !keeps_times => (StepReason::Planned, now),
         (NextTime::Unplanned | NextTime::Failed(_), _) => (StepReason::Planned, from.handled),
         (&NextTime::At(time), _) if time > missed_up_to => (StepReason::Due(time), time),
         (&NextTime::At(time), Missed::Once) => (StepReason::Missed(time), now),
@@ -105,11 +102,7 @@ fn step(id: &ScheduleId, schedule: &Schedule, now: u64, keeps_times: bool) -> Sc
     };
     let next = CronTimes::new(&spec.cron, &spec.zone).and_then(|times| times.after(handled));
     let next = next.map_or_else(|error| NextTime::Failed(error.to_string()), NextTime::At);
-    let failed_at = if keeps_times && matches!(next, NextTime::Failed(_)) {
-        now
-    } else {
-        0
-    };
+    let failed_at = if matches!(next, NextTime::Failed(_)) { now } else { 0 };
     let later = match reason {
         StepReason::Missed(first) if id.is_of_job && spec.missed == Missed::Skip => later_times(spec, first, handled),
         _ => None,

@@ -134,7 +134,6 @@ async fn faster_voter(control: &Control, peers: &Peers, cost: EntryCost) -> Opti
             continue;
         }
         let call = PeerCall::SpeedTest(test_of(name, limit));
-        // A voter of release 0.8 or earlier does not answer.
         if let Ok(PeerAnswer::SpeedTest(Some(took))) = peers.ask(name, address, &call, limit + ANSWER_LIMIT * 2).await {
             let own = test_of(&control.own, FAST_ENOUGH.max(took.min(limit) * ADVANTAGE));
             if run(&own, voters.len() + 1, peers, OF_LEADER).await.is_none() {

@@ -117,13 +117,8 @@ impl ContainerPlan {
         let subcommand = if is_probe { "exec" } else { "run" };
         // The reaper executes this command line. So `/proc/self/exe` is the build of the guard, even after an upgrade
         // has replaced the program's file.
-        let mut program = "/proc/self/exe".to_owned();
-        if !is_probe && self.mounts.iter().any(|mount| mount.read_only) {
-            // The guard of 0.8 would hide the disks below such a mount, so the build of the node starts this container.
-            program = format!("/proc/{}/exe", std::process::id());
-        }
         let own = [
-            &program,
+            "/proc/self/exe",
             "container",
             subcommand,
             &serde_json::to_string(self).unwrap_or_default(),

@@ -267,11 +267,11 @@ pub struct Confinement {
     pub own_folder: String,
     /// The socket of a worker. If it is set, the main process gets the stop signal alone.
     ///
-    /// A child with `stop_group = false` and no socket has its own folder here. So the guard of release 0.8, which keeps
-    /// running after a handover, obeys that key too. It gives the path to the child's user, who owns it already.
+    /// A child with `stop_group = false` and no socket has its own folder here. The guard gives
+    /// the path to the child's user, who owns it already.
     pub worker_socket: Option<Vec<u8>>,
     /// The paths that are hidden from the run, except for its own two folders. If there is none, the run is not
-    /// confined. The guards of releases 0.8 and 0.9 ignore this field, so the node must not rely on it there.
+    /// confined.
     #[serde(default, with = "added::HiddenFromRun")]
     pub hidden: Vec<Vec<u8>>,
     /// The temporary folder of the run, which the node has made. The reaper gives it to the child's user.

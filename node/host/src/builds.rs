@@ -25,6 +25,12 @@ impl Builds {
     pub fn of(&self, node: &NodeName) -> Option<Build> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(node).cloned()
     }
+
+    /// Whether a node has reported a build that does not know this version of the rules.
+    pub fn is_older(&self, node: &NodeName, version: u32) -> bool {
+        let builds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        builds.get(node).is_some_and(|build| build.rules < version)
+    }
 }
 
 /// The path from which this program was started, even if an upgrade has replaced the file since.
@@ -51,16 +57,6 @@ pub fn own(rules: u32) -> Build {
 pub fn name() -> String {
     let id = executable_id().map(|id| format!("+{id:08x}")).unwrap_or_default();
     format!("{}{id}", env!("CARGO_PKG_VERSION"))
-}
-
-/// Describes a node of protocol version 1, which cannot report its own build. Such a node knows version 3 of the rules
-/// if its connections state a purpose, and version 2 otherwise.
-pub fn of_protocol_1(states_purpose: bool) -> Build {
-    Build {
-        name: "0.1.0".into(),
-        rules: if states_purpose { 3 } else { 2 },
-        enforces: None,
-    }
 }
 
 /// The beginning of the build id that the linker wrote into the first page of the executable.

@@ -43,11 +43,11 @@ pub enum PeerCall {
         tail: u32,
         /// Whether to keep sending new lines.
         follow: bool,
-        /// Further options. A node that sends none gets only [`PeerItem::Line`] and [`PeerItem::Failed`].
+        /// Further options.
         #[serde(default, with = "added::LogPeerOptions")]
         options: Option<LogReadOptions>,
     },
-    /// Asks how large a state the receiver can hold. Nodes of the first release do not answer this.
+    /// Asks how large a state the receiver can hold.
     Capacity,
     /// Stores, reads or downloads a file.
     Files(PeerFileCall),

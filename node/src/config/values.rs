@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use pando_node_frontends::switch::switch;
 use pando_node_guard::sys::accounts;
+use pando_protocol::added::OLDEST_LIVE_RULES;
 use pando_protocol::ids::{BadName, NodeName};
 use pando_protocol::input;
 use pando_protocol::spec::Label;
@@ -181,9 +182,6 @@ fn size(text: &str) -> Option<u64> {
     Some((number.trim().parse::<f64>().ok()? * f64::from(1 << shift)) as u64)
 }
 
-/// The version of the rules in the first release. No cluster can be held below it.
-const FIRST_RELEASED_RULES: u32 = 2;
-
 /// A version of the rules.
 pub fn rules(text: &str) -> Result<u32, String> {
     let version = text
@@ -191,8 +189,12 @@ pub fn rules(text: &str) -> Result<u32, String> {
         .trim_start_matches(['v', 'V'])
         .parse()
         .ok()
-        .filter(|version| *version >= FIRST_RELEASED_RULES);
-    version.ok_or_else(|| "expected the version of the rules that `pando cluster status` shows, such as 6".into())
+        .filter(|version| *version >= OLDEST_LIVE_RULES);
+    version.ok_or_else(|| {
+        format!(
+            "expected the version of the rules that `pando cluster status` shows, which is at least {OLDEST_LIVE_RULES}"
+        )
+    })
 }
 
 #[cfg(test)]

@@ -60,7 +60,6 @@ impl StartedNode {
             traces,
             upgrade,
             stop,
-            confining,
             troubles,
             ..
         } = resources;
@@ -94,7 +93,7 @@ impl StartedNode {
                     children,
                     routes,
                     sockets,
-                    guard_confines: !confining.has_old_guard,
+                    guard_confines: true,
                 });
             }
             Ok((None, requested_at)) => {

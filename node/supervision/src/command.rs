@@ -155,18 +155,6 @@ pub enum EndProof {
     Silence(Duration),
 }
 
-impl EndProof {
-    /// Builds the evidence that a session's children have stopped because its lease has expired. It includes `lease`,
-    /// the length of the lease, unless version `rules` of the state machine is too old to read that.
-    pub fn of_lease(lease: Duration, rules: u32) -> Self {
-        if rules >= added::TIMED_SILENCE.since {
-            Self::Silence(lease)
-        } else {
-            Self::Lease
-        }
-    }
-}
-
 /// The result of applying one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {

@@ -4,12 +4,12 @@
 //! [`RuleChange`] here, and the code asks for it with [`Cluster::follows`]. A released change keeps its version forever.
 //! New fields and requests are listed in [`added`] instead. A voter cannot read a command of a newer version.
 
-use pando_protocol::added::{self, Feature};
+use pando_protocol::added::Feature;
 use pando_protocol::codec;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::ProcessSpec;
 
-use crate::command::{Command, EndProof};
+use crate::command::Command;
 use crate::instrumentation::skips_old_branch;
 use crate::state::cluster::{Cluster, Node};
 
@@ -249,10 +249,6 @@ pub const CHECK_NODE_BEFORE_TRIAL: RuleChange = RuleChange(RULES_7);
 /// A message may have an expiry, and a key whose state travels with it.
 /// Before, key and expiry were ordinary headers.
 pub const MESSAGE_KEYS: RuleChange = RuleChange(RULES_7);
-
-/// A header marks a message that was delivered earlier.
-/// Before, no delivery had that header.
-pub const MARK_REDELIVERIES: RuleChange = RuleChange(RULES_7);
 
 /// A mailbox above `max_bytes` keeps its replies if they are recent and small.
 /// Before, only the newest was safe.
@@ -622,27 +618,7 @@ impl Command {
         if current >= RULES {
             return Ok(());
         }
-        let kind = match self {
-            Self::EndSession {
-                proof: EndProof::Silence(_),
-                ..
-            } => Some(added::TIMED_SILENCE),
-            Self::Tick | Self::GrantSession(_) | Self::EndSession { .. } | Self::RaiseRules(_) | Self::Stand(_) => None,
-            Self::NodeKnows { .. } => Some(added::NODE_KNOWS),
-            Self::RestartCountdowns => Some(added::FRESH_COUNTDOWNS),
-            Self::Identify(_) => Some(added::CLUSTER_ID),
-            Self::GrantKnownSession { .. } => Some(added::KNOWN_SESSIONS),
-            Self::Penalize { .. } | Self::NoteLease(_) => Some(added::SUSPECT_NODES),
-            Self::NoteCommitTime(_) => Some(added::COMMIT_TIMES),
-            Self::TrimResults(_) => Some(added::KEPT_RESULTS),
-            Self::NoteMailCapacity(_) => Some(added::LARGE_MAILBOXES),
-            Self::AdviseLease(_) | Self::NoteLate(_) | Self::EndSessions(_) => Some(added::STORED_LEASES),
-            Self::SkipNumbers(_) => Some(added::SKIPPED_NUMBERS),
-            Self::SendDue { .. } => Some(added::SCHEDULING),
-            Self::Write(write) => added::of_change(&write.change),
-            Self::Observe { observation, .. } => added::of_observation(observation),
-        };
-        match kind.max(codec::newest_demand(self)) {
+        match codec::newest_demand(self) {
             Some(Feature { since, name }) if since > current => Err(Rejection::RulesTooOld {
                 what: name.into(),
                 needed: since,

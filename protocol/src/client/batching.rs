@@ -11,7 +11,6 @@
 //! as a restart never waits behind them.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
@@ -23,7 +22,6 @@ use super::{AttemptFailure, Client, lock};
 use crate::types::mail::{MAX_BATCH, MAX_BATCH_BYTES, NewMessage};
 use crate::types::message::{Answer, Call, Reply, Write};
 use crate::types::operation::Operation;
-use crate::types::rejection::Rejection;
 
 /// The number of batches in progress at once. While the cluster writes one batch, the next one is in transit.
 const PERMITS: usize = 2;
@@ -33,14 +31,7 @@ const WRITES: usize = 1_024;
 
 /// A shared handle to the writes that wait for a batch.
 #[derive(Debug, Clone)]
-pub(super) struct WriteBatcher(Arc<BatcherState>);
-
-#[derive(Debug)]
-struct BatcherState {
-    queue: Mutex<Queue>,
-    /// Set once an older node has refused a batch. From then on, writes are sent one at a time.
-    is_batching_refused: AtomicBool,
-}
+pub(super) struct WriteBatcher(Arc<Mutex<Queue>>);
 
 #[derive(Debug)]
 struct Queue {
@@ -81,10 +72,7 @@ impl Default for WriteBatcher {
             free: PERMITS,
             is_collecting: false,
         });
-        Self(Arc::new(BatcherState {
-            queue,
-            is_batching_refused: AtomicBool::new(false),
-        }))
+        Self(Arc::new(queue))
     }
 }
 
@@ -92,7 +80,7 @@ impl WriteBatcher {
     /// Returns a permit to send a batch if one is free. Otherwise it queues the write, and returns a channel that will
     /// deliver either the write's result or a permit.
     fn permit_or_wait(&self, write: &Write) -> Result<SendPermit, oneshot::Receiver<BatchNotice>> {
-        let mut queue = lock(&self.0.queue);
+        let mut queue = lock(&self.0);
         if queue.acquire_permit() {
             return Ok(SendPermit {
                 batcher: self.clone(),
@@ -110,7 +98,7 @@ impl WriteBatcher {
     /// If another batch may be sent now, gives the permit for it to the task whose write has waited longest.
     fn pass_on(&self) {
         let next = {
-            let mut queue = lock(&self.0.queue);
+            let mut queue = lock(&self.0);
             while queue.waiting.front().is_some_and(|next| next.reply.is_closed()) {
                 queue.waiting.pop_front();
             }
@@ -146,7 +134,7 @@ impl SendPermit {
     /// that sends the batch.
     fn take_batch(&mut self, own: &Write) -> Vec<WaitingWrite> {
         let taken = {
-            let mut queue = lock(&self.batcher.0.queue);
+            let mut queue = lock(&self.batcher.0);
             queue.is_collecting = false;
             self.is_collecting = false;
             take_fitting(own, &mut queue.waiting)
@@ -159,7 +147,7 @@ impl SendPermit {
 impl Drop for SendPermit {
     fn drop(&mut self) {
         {
-            let mut queue = lock(&self.batcher.0.queue);
+            let mut queue = lock(&self.batcher.0);
             queue.free += 1;
             queue.is_collecting &= !self.is_collecting;
         }
@@ -191,8 +179,7 @@ impl Client {
 
     fn batchable_write<'c>(&self, call: &'c Call) -> Option<&'c Write> {
         let Call::Write(write) = call else { return None };
-        let is_mail = matches!(write.change.operation(), Operation::Send { when: None, .. });
-        (is_mail && !self.batcher.0.is_batching_refused.load(Ordering::Relaxed)).then_some(write)
+        matches!(write.change.operation(), Operation::Send { when: None, .. }).then_some(write)
     }
 
     async fn attempt_call(&self, call: &Call, deadlines: Deadlines) -> Result<Answer, AttemptFailure> {
@@ -232,14 +219,6 @@ impl Client {
                     _ = reply.send(BatchNotice::Answered(answer));
                 }
                 return first;
-            }
-            Ok(Err(Rejection::BadRequest(why))) => {
-                self.batcher.0.is_batching_refused.store(true, Ordering::Relaxed);
-                Err(AttemptFailure::Lost {
-                    endpoint: self.next_endpoint().to_owned(),
-                    why,
-                    may_be_done: false,
-                })
             }
             Ok(Ok(other)) => {
                 let why = format!("writes were answered with something else: {other:?}");
@@ -351,7 +330,7 @@ mod tests {
             matches!(fourth.try_recv(), Ok(BatchNotice::Permit(_))),
             "the third gave up before it took it along"
         );
-        let queue = lock(&batcher.0.queue);
+        let queue = lock(&batcher.0);
         assert_eq!(
             (queue.free, queue.is_collecting, queue.waiting.len()),
             (PERMITS, false, 0)

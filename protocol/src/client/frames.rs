@@ -3,7 +3,6 @@
 mod parts;
 mod progress;
 
-use std::borrow::Cow;
 use std::io;
 use std::time::Duration;
 
@@ -14,8 +13,8 @@ use serde::de::DeserializeOwned;
 
 use self::progress::Silence;
 pub use self::progress::{PROGRESS_BYTES, Traffic, call};
-use super::quic::{describe, speaks_previous_version};
-use crate::types::codec::{self, CodecError, EXTENDED_VERSION, FRAME_LIMIT, LENGTH_BYTES};
+use super::quic::describe;
+use crate::types::codec::{self, CodecError, FRAME_LIMIT, LENGTH_BYTES};
 use crate::types::message::Channel;
 
 /// The most bytes that are read from a stream at once. A reader buffers at most this much beyond one frame.
@@ -224,8 +223,6 @@ impl FrameReader {
 #[derive(Debug)]
 pub struct FrameWriter {
     stream: SendStream,
-    /// Whether the other side reads only version 1 of the encoding, which lacks the fields that later releases added.
-    is_for_version_1: bool,
     connection: Option<quinn::Connection>,
 }
 
@@ -234,24 +231,16 @@ impl FrameWriter {
     pub fn new(stream: SendStream) -> Self {
         Self {
             stream,
-            is_for_version_1: false,
             connection: None,
         }
     }
 
-    /// A writer for a stream of `connection`. If the other side runs an older protocol version, the writer leaves out
-    /// the fields that this version does not know.
+    /// A writer for a stream of `connection`. It can tell whether data still moves on that connection.
     pub fn on(connection: &quinn::Connection, stream: SendStream) -> Self {
         Self {
             stream,
-            is_for_version_1: speaks_previous_version(connection),
             connection: Some(connection.clone()),
         }
-    }
-
-    /// Whether the other side speaks only the previous version of the protocol.
-    pub fn is_for_version_1(&self) -> bool {
-        self.is_for_version_1
     }
 
     /// Writes one value. This waits while the other side does not read, so put it under a deadline.
@@ -268,20 +257,8 @@ impl FrameWriter {
         self.send_frames(&frames).await
     }
 
-    /// Writes whole frames that are encoded already. For a peer with an older protocol version, newer fields are left
-    /// out. If such a field is essential, this fails with [`CodecError::TooNew`] before it writes anything.
+    /// Writes whole frames that are encoded already.
     pub async fn send_frames(&mut self, frames: &[u8]) -> Result<(), FrameError> {
-        let frames = if self.is_for_version_1 {
-            Cow::Owned(to_version_1(frames)?)
-        } else {
-            Cow::Borrowed(frames)
-        };
-        self.send_unchanged(&frames).await
-    }
-
-    /// Writes frames without converting them for an older peer, even if that peer cannot decode them. This is for Raft
-    /// log entries, which must be the same on every node.
-    pub async fn send_unchanged(&mut self, frames: &[u8]) -> Result<(), FrameError> {
         Ok(self.stream.write_all(frames).await?)
     }
 
@@ -309,26 +286,6 @@ impl FrameWriter {
     }
 }
 
-/// The same frames without added fields.
-fn to_version_1(mut frames: &[u8]) -> Result<Vec<u8>, CodecError> {
-    let mut older = Vec::with_capacity(frames.len());
-    while let Some((length, rest)) = frames.split_first_chunk::<LENGTH_BYTES>()
-        && let Some((body, rest)) = rest.split_at_checked(codec::frame_length(*length)?)
-    {
-        let is_extended = body.first() == Some(&EXTENDED_VERSION);
-        let body = if is_extended {
-            Cow::Owned(codec::to_version_1(body)?)
-        } else {
-            Cow::Borrowed(body)
-        };
-        older.extend((body.len() as u32).to_le_bytes()); // At most FRAME_LIMIT.
-        older.extend_from_slice(&body);
-        frames = rest;
-    }
-    older.extend_from_slice(frames);
-    Ok(older)
-}
-
 /// Opens a QUIC stream, and sends the byte that names its purpose (`channel`). This waits for as long as the other side
 /// allows no more streams, so call it with a timeout.
 pub async fn open(connection: &quinn::Connection, channel: Channel) -> Result<(FrameWriter, FrameReader), FrameError> {
@@ -350,21 +307,8 @@ pub async fn ask(
     channel: Channel,
     question: &impl Serialize,
 ) -> Result<FrameReader, FrameError> {
-    Ok(
-        send_question(connection, channel, encode_question(connection, question)?)
-            .await?
-            .1,
-    )
-}
-
-fn encode_question(connection: &quinn::Connection, question: &impl Serialize) -> Result<Vec<u8>, CodecError> {
-    let question = codec::frame(question)?;
-    let is_too_new = question[LENGTH_BYTES] == EXTENDED_VERSION && speaks_previous_version(connection);
-    if is_too_new {
-        to_version_1(&question)
-    } else {
-        Ok(question)
-    }
+    let (_, reader) = send_question(connection, channel, codec::frame(question)?).await?;
+    Ok(reader)
 }
 
 async fn send_question(

@@ -88,8 +88,6 @@ async fn read(connection: &quinn::Connection, request: &PageRequest) -> Result<(
                 reader.expect_answer().await.map_err(|error| error.to_string())?,
             ))
         }
-        // The stream failed, but the connection is open. An older node does this if it does not know page requests.
-        Err(_) if connection.close_reason().is_none() => Err("it runs an older pando that has no web page".into()),
         Err(error) => Err(error.to_string()),
     }
 }

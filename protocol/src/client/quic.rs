@@ -214,7 +214,7 @@ fn dial_with(purpose: Purpose, search: PacketSearch, endpoint: &mut Endpoint, id
 pub fn accept(incoming: Incoming, identity: &Identity, tuning: &Tuning) -> Result<Connecting, ConnectionError> {
     let is_local = incoming.remote_address().ip().to_canonical().is_loopback();
     let purpose = Purpose::of(&incoming);
-    if purpose == Some(Purpose::Session) || (is_local && purpose == Some(Purpose::Requests)) {
+    if purpose == Purpose::Session || (is_local && purpose == Purpose::Requests) {
         return incoming.accept_with(Arc::new(server_config(PacketSearch::Brief, identity, tuning)));
     }
     incoming.accept()
@@ -395,11 +395,6 @@ pub fn is_refusal(lost: &ConnectionError) -> bool {
 pub fn other_version(connection: &Connection) -> Option<String> {
     let agreed = agreed_version(connection)?;
     (!tls::is_our_protocol(Some(&agreed))).then(|| tls::versions_meet(&String::from_utf8_lossy(&agreed)))
-}
-
-/// Whether the other side speaks only the previous version of the protocol.
-pub fn speaks_previous_version(connection: &Connection) -> bool {
-    agreed_version(connection).is_some_and(|agreed| agreed == crate::types::message::PREVIOUS_ALPN)
 }
 
 fn agreed_version(connection: &Connection) -> Option<Vec<u8>> {

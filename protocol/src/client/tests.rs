@@ -387,7 +387,7 @@ async fn another_version_of_the_protocol_is_refused_with_a_reason() {
         .unwrap_err()
         .to_string();
     assert!(
-        text.contains("another version of the protocol than pando/2 or pando/1: run the same version"),
+        text.contains("another version of the protocol than pando/2: run the same version"),
         "{text}"
     );
     let theirs = describe_error(accepting.await.unwrap().unwrap_err());
@@ -411,9 +411,7 @@ async fn the_client_shows_the_reason_for_which_a_node_refuses_its_version() {
         .unwrap_err()
         .to_string();
     assert!(
-        text.contains(
-            "the connecting side speaks pando/7, the accepting side speaks pando/2 or pando/1; run the same version"
-        ),
+        text.contains("the connecting side speaks pando/7, the accepting side speaks pando/2; run the same version"),
         "{text}"
     );
     refusing.await.unwrap();
@@ -666,36 +664,6 @@ async fn a_change_of_members_whose_replies_are_all_lost_has_an_unknown_outcome()
     assert!(matches!(error, ClientError::Refused(Rejection::Unknown)), "{error}");
 }
 
-#[tokio::test]
-async fn the_previous_protocol_carries_no_details_and_new_requests_go_to_a_newer_node() {
-    let folder = TempDir::new().unwrap();
-    let endpoint = bound(folder.path(), "n1");
-    let mut tls = (*tls::server(&identity(folder.path(), "n1", Role::Node))).clone();
-    tls.alpn_protocols = vec![crate::types::message::PREVIOUS_ALPN.to_vec()];
-    let crypto = Arc::new(QuicServerConfig::try_from(tls).unwrap());
-    endpoint.set_server_config(Some(quinn::ServerConfig::with_crypto(crypto)));
-    let refusal = |too_old| Rejection::RulesTooOld {
-        what: "it".into(),
-        needed: 2,
-        current: 1,
-        too_old,
-    };
-    let detailed = codec::frame(&Answer::Err(refusal(vec!["n3".parse().unwrap()]))).unwrap();
-    let old = FakeNode::start(endpoint, move |_| Some(vec![detailed.clone()]));
-    let alone = client(folder.path(), &[&old.address]);
-    assert!(matches!(alone.call(read(), LIMIT).await, Err(ClientError::Refused(got)) if got == refusal(vec![])));
-
-    let change = Change::PurgeMessages {
-        from: "/shop".parse().unwrap(),
-        ids: vec![],
-    };
-    let error = alone.change(change.clone(), LIMIT).await.unwrap_err().to_string();
-    assert!(error.contains("node n1 is too old"), "{error}");
-    let new = FakeNode::answering(folder.path(), "n2", leader("n2"));
-    let both = client(folder.path(), &[&old.address, &new.address]);
-    assert_eq!(both.change(change, LIMIT).await.unwrap(), leader("n2").unwrap());
-}
-
 fn busy(name: &str) -> Rejection {
     Rejection::Busy {
         node: name.parse().unwrap(),
@@ -775,10 +743,10 @@ async fn a_reader_waits_for_a_frame_that_keeps_coming_but_not_for_one_that_stops
     reader.limit_silence(Some(silence));
     let sending = async {
         for piece in frame.chunks(frames::PROGRESS_BYTES) {
-            writer.send_unchanged(piece).await.unwrap();
+            writer.send_frames(piece).await.unwrap();
             sleep(silence / 20).await;
         }
-        writer.send_unchanged(&frame[..100]).await.unwrap();
+        writer.send_frames(&frame[..100]).await.unwrap();
     };
     assert_eq!(tokio::join!(reader.expect::<String>(), sending).0.unwrap(), text);
     assert!(matches!(
@@ -855,7 +823,7 @@ async fn a_page_may_take_long_while_it_makes_progress() {
         // Send the page in twelve pieces, one per second. In total, that exceeds the client's 10 s timeout for silence.
         for piece in codec::frame(&page).unwrap().chunks(8_500) {
             sleep(Duration::from_secs(1)).await;
-            writer.send_unchanged(piece).await.unwrap();
+            writer.send_frames(piece).await.unwrap();
         }
         std::future::pending::<()>().await;
     };

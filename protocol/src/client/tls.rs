@@ -15,7 +15,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{AlertDescription, ClientConfig, NamedGroup, RootCertStore, ServerConfig};
 
 use super::identity::Identity;
-use crate::types::message::{SPOKEN, versions_to_answer};
+use crate::types::message::{ALPN, versions_to_answer};
 
 /// The TLS and QUIC configurations of an identity. They are built once, when the identity is loaded.
 pub(super) struct Configurations {
@@ -41,13 +41,13 @@ pub fn server(identity: &Identity) -> Arc<ServerConfig> {
 /// completes the handshake even for the unsupported versions in [`versions_to_answer`], so that it can tell the peer
 /// why it is refused.
 pub fn is_our_protocol(agreed: Option<&[u8]>) -> bool {
-    agreed.is_some_and(|agreed| SPOKEN.contains(&agreed))
+    agreed == Some(ALPN)
 }
 
 /// The error text for a peer that connected with the unsupported protocol version `theirs`. It names the versions of
 /// both sides, so either side can show it.
 pub fn versions_meet(theirs: &str) -> String {
-    let ours = SPOKEN.map(String::from_utf8_lossy).join(" or ");
+    let ours = String::from_utf8_lossy(ALPN);
     format!(
         "the protocol versions differ: the connecting side speaks {theirs}, the accepting side speaks {ours}; run the \
          same version of pando on both sides, and on all nodes of a cluster"
@@ -56,7 +56,7 @@ pub fn versions_meet(theirs: &str) -> String {
 
 /// The error text for a handshake that failed because of the protocol version, if the peer's version is unknown.
 pub fn another_version() -> String {
-    let ours = SPOKEN.map(String::from_utf8_lossy).join(" or ");
+    let ours = String::from_utf8_lossy(ALPN);
     format!("the other side speaks another version of the protocol than {ours}: run the same version of pando on both")
 }
 
@@ -128,7 +128,7 @@ fn client_config(
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots)
         .with_client_cert_resolver(own);
-    config.alpn_protocols = SPOKEN.map(Vec::from).into();
+    config.alpn_protocols = vec![ALPN.to_vec()];
     // Turn off session resumption. Each connection then checks the certificates again, and cannot send 0-RTT data,
     // which an attacker could replay.
     config.resumption = Resumption::disabled();
@@ -147,7 +147,7 @@ fn server_config(
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(own);
-    config.alpn_protocols = SPOKEN.map(Vec::from).into();
+    config.alpn_protocols = vec![ALPN.to_vec()];
     config.send_tls13_tickets = 0;
     Ok(config)
 }

@@ -18,7 +18,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::appendix::Appendix;
-use self::table::{Feature, FieldKind};
+use self::table::Feature;
 
 mod appendix;
 mod field;
@@ -132,16 +132,6 @@ pub fn encoded_length(value: &impl Serialize) -> Result<usize, CodecError> {
 /// if no field requires one. Informational fields do not count, because an older receiver can do without them.
 pub fn newest_demand(value: &impl Serialize) -> Option<Feature> {
     writer::newest_demand(value).ok()?
-}
-
-/// Converts an encoded value for an old receiver, by removing the fields that were added after version 1 of the
-/// encoding. Fails with [`CodecError::TooNew`] if one of these fields must not be ignored.
-pub fn to_version_1(body: &[u8]) -> Result<Vec<u8>, CodecError> {
-    let (value, appendix) = Appendix::split(body)?;
-    match appendix.unread().find(|field| field.kind == FieldKind::Demand) {
-        Some(field) => Err(CodecError::TooNew(field.feature)),
-        None => Ok([&[VERSION], value].concat()),
-    }
 }
 
 /// Reads a value from a whole body.

@@ -111,8 +111,7 @@ pub struct Deployment {
 }
 
 impl Deployment {
-    /// Creates the progress report from only the readiness of the children, which is all that an older cluster reports.
-    /// The other fields are zero or empty.
+    /// Creates the progress report from only the readiness of the children. The other fields are zero or empty.
     pub fn new(settled: Settled) -> Self {
         let allowance = Duration::ZERO;
         Self {

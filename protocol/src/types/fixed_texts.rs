@@ -150,11 +150,6 @@ pub const NODE_ERROR: &str = "pando-node: ";
 /// The start of a warning that `pando-node` prints.
 pub const NODE_WARNING: &str = "pando-node: warning: ";
 
-/// Whether a line from `pando-node` is a warning.
-pub fn is_node_warning(line: &str) -> bool {
-    line.starts_with(NODE_WARNING)
-}
-
 /// An error from `pando-node`, without the name of that program.
 pub fn reason_in_node_error(line: &str) -> &str {
     line.trim_start_matches(NODE_ERROR)

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::types::ids::Path;
-use crate::types::problem::{Problem, Severity, TOO_MANY};
+use crate::types::problem::{Problem, Severity};
 use crate::types::view::{Kind, State, TreeRow, Verdict};
 
 /// The health of one member.
@@ -114,21 +114,6 @@ impl HealthReport {
             coverage,
             ..Self::default()
         }
-    }
-
-    /// Makes the report from the list of problems, for a node that is too old to make it.
-    pub fn from_problems(problems: &[Problem]) -> Self {
-        let mut report = Self::new(HealthCoverage::Recent);
-        for problem in problems {
-            report.add(problem);
-            if problem.kind == TOO_MANY {
-                report.coverage = HealthCoverage::Partial;
-            }
-            if problem.id.starts_with("mailbox:") && problem.severity == Severity::Critical {
-                report.merged.extend(problem.path());
-            }
-        }
-        report
     }
 
     /// Notes a problem, if its subject is a member.

@@ -33,11 +33,7 @@ pub struct StatusJson {
 impl StatusJson {
     /// Adds the problems, which were read after the rest with this view. The status then never has both a leader and
     /// the problem that none answers.
-    pub fn add_problems(&mut self, mut problems: Vec<Problem>, view: &ViewAge) {
-        if view.confirmed {
-            // A leader of release 0.8 lists this problem in its first second.
-            problems.retain(|problem| problem.kind != NO_LEADER);
-        }
+    pub fn add_problems(&mut self, problems: Vec<Problem>, view: &ViewAge) {
         if problems.iter().any(|problem| problem.kind == NO_LEADER) {
             if self.view.confirmed {
                 self.view = view.clone();

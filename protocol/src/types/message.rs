@@ -24,26 +24,19 @@ use crate::types::signal::Signal;
 use crate::types::view::MemberRow;
 pub use crate::types::view::settled::Settled;
 
-/// The current version of the protocol, as the ALPN of a connection.
+/// The version of the protocol, as the ALPN of a connection. A connection with any other version is refused before its
+/// data is read.
 pub const ALPN: &[u8] = b"pando/2";
-/// The previous version of the protocol, as an ALPN. Its messages lack all fields that were added after the first
-/// release.
-pub const PREVIOUS_ALPN: &[u8] = b"pando/1";
-/// The protocol versions that this build supports, the preferred one first. A connection with any other version is
-/// refused before its data is read.
-pub const SPOKEN: [&[u8]; 2] = [ALPN, PREVIOUS_ALPN];
 
-/// The protocol versions (ALPNs) that a node accepts in a QUIC handshake. The supported versions come first.
+/// The protocol versions (ALPNs) that a node accepts in a QUIC handshake. The supported version comes first.
 ///
 /// The list also has unsupported versions, because a failed handshake cannot explain a version mismatch. The node
 /// completes the handshake for those, and then closes the connection with an error that names the versions of both
 /// sides. A version that is not listed fails in the handshake.
 pub fn versions_to_answer() -> Vec<Vec<u8>> {
     let others = (1..=VERSIONS_TO_ANSWER).map(|version| format!("pando/{version}").into_bytes());
-    SPOKEN
-        .into_iter()
-        .map(Vec::from)
-        .chain(others.filter(|other| !SPOKEN.contains(&other.as_slice())))
+    std::iter::once(ALPN.to_vec())
+        .chain(others.filter(|other| other != ALPN))
         .collect()
 }
 
@@ -148,8 +141,7 @@ pub enum Call {
         tail: u32,
         /// Whether new lines are sent as they are written.
         follow: bool,
-        /// Further options for reading logs, such as a start time. Older clients send none, and older nodes ignore
-        /// them.
+        /// Further options for reading logs, such as a start time.
         #[serde(default, with = "added::LogCallOptions")]
         options: Option<LogReadOptions>,
     },

@@ -93,8 +93,7 @@ pub enum Operation<'a> {
 }
 
 impl Change {
-    /// The change that applies a spec. It uses the oldest variant that can express the request, so that older nodes
-    /// understand it.
+    /// The change that applies a spec.
     pub fn apply(spec: TreeSpec, leftover: Leftover) -> Self {
         if leftover == Leftover::Refuse {
             Self::Apply(spec)
@@ -103,8 +102,7 @@ impl Change {
         }
     }
 
-    /// The change that deletes a tree. It uses the oldest variant that can express the request, so that older nodes
-    /// understand it.
+    /// The change that deletes a tree.
     pub fn delete(tree: TreeName, leftover: Leftover) -> Self {
         if leftover == Leftover::Refuse {
             Self::Delete(tree)
@@ -113,8 +111,7 @@ impl Change {
         }
     }
 
-    /// The change that sends messages now or later, without asking for a reply. It uses the oldest variant that can
-    /// express the request, so that older nodes understand it.
+    /// The change that sends messages now or later, without asking for a reply.
     pub fn send(to: Path, messages: Vec<NewMessage>, when: Option<SendTime>) -> Self {
         match when {
             _ if messages.iter().any(NewMessage::has_options) => Self::SendWith(Box::new(Sending {
@@ -130,8 +127,7 @@ impl Change {
         }
     }
 
-    /// The change that sends one message and stores its reply for the client `by`. It uses the oldest variant that can
-    /// express the request, so that older nodes understand it.
+    /// The change that sends one message and stores its reply for the client `by`.
     pub fn ask(to: Path, message: NewMessage, by: NodeName) -> Self {
         if message.has_options() {
             return Self::SendWith(Box::new(Sending {
@@ -143,28 +139,6 @@ impl Change {
             to,
             messages: vec![message],
             asks: Some(by),
-        }
-    }
-
-    /// The same change, in a form that an older node refuses if one of its messages is unique. A program may have built
-    /// the change without [`Self::send`].
-    #[cfg(feature = "client")]
-    pub(crate) fn declaring_unique(self) -> Self {
-        match self {
-            Self::Send { to, messages, asks } if messages.iter().any(NewMessage::is_unique) => {
-                Self::SendWith(Box::new(Sending {
-                    asks,
-                    ..Sending::new(to, messages)
-                }))
-            }
-            Self::SendLater { to, messages, when } if messages.iter().any(NewMessage::is_unique) => {
-                Self::send(to, messages, Some(when))
-            }
-            Self::SendWith(mut sending) => {
-                sending.has_unique = sending.messages.iter().any(NewMessage::is_unique);
-                Self::SendWith(sending)
-            }
-            other => other,
         }
     }
 

@@ -118,7 +118,7 @@ impl DeployWatch {
             ..
         } = deployment;
         let root = self.readiness.path.clone();
-        // An older cluster names no spec.
+        // A spec that old rules have stored has no number.
         let is_replaced = *spec > 0 && *self.fingerprint.get_or_insert(*fingerprint) != *fingerprint;
         if is_replaced && settled.reverted.is_none() {
             return ReadinessVerdict::Hopeless(format!(

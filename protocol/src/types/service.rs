@@ -59,19 +59,6 @@ impl RoutingTable {
             terms: BTreeMap::new(),
         }
     }
-
-    /// The routes for an older node that does not know [`ServiceTerms`]. Services that restrict their clients or need
-    /// the PROXY protocol are left out, because that node would ignore these options.
-    pub fn without_terms(&self) -> ServiceRoutes {
-        let mut routes = self.routes.clone();
-        routes.services.retain(|service| {
-            !self
-                .terms
-                .get(&service.address.port())
-                .is_some_and(ServiceTerms::is_binding)
-        });
-        routes
-    }
 }
 
 impl Deref for RoutingTable {
@@ -101,8 +88,7 @@ impl ServiceTerms {
         self.allow.is_empty() || self.allow.iter().any(|network| network.contains(client))
     }
 
-    /// Whether these options restrict clients or need the client's address. An older node would ignore such options, so
-    /// it must not serve the service.
+    /// Whether these options restrict clients or need the client's address.
     pub fn is_binding(&self) -> bool {
         !self.allow.is_empty() || self.needs_client_address
     }

@@ -356,7 +356,7 @@ pub enum LeaderWord {
     /// last chunk comes as [`LeaderWord::Desired`].
     Part(Desired),
     /// An update of the list of runs that the node should have. It holds only the differences from the previous list on
-    /// this stream. Nodes of the first release never get this.
+    /// this stream.
     Changes(DesiredChanges),
     /// Where the services run. Only nodes that support version 5 of the replicated state machine get this.
     Routes(Arc<ServiceRoutes>),

@@ -33,12 +33,12 @@ pub struct Message {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MessageDetails {
-    /// Whether a sender waits for the reply, or the mailbox keeps it. It is always false on older nodes.
+    /// Whether a sender waits for the reply, or the mailbox keeps it.
     pub asked: bool,
     /// Whether the message may have been handled before. `attempt` cannot show that, because it does not rise if a stop
     /// or a node loss interrupts the handler.
     pub redelivered: bool,
-    /// Whether `attempt` has reached the mailbox's `max_attempts`. It is always false on older nodes.
+    /// Whether `attempt` has reached the mailbox's `max_attempts`.
     pub last_attempt: bool,
 }
 
@@ -67,9 +67,9 @@ pub struct Delivery {
     pub key: Option<String>,
     /// The state of the key. It is `None` if the key has no state.
     pub state: Option<Payload>,
-    /// The `handling_timeout` of the mailbox, if the worker has asked for it. Older nodes do not send it.
+    /// The `handling_timeout` of the mailbox, if the worker has asked for it.
     pub handling_timeout: Option<Duration>,
-    /// The `prefetch` of the mailbox. Older nodes do not send it.
+    /// The `prefetch` of the mailbox.
     pub prefetch: Option<u32>,
 }
 

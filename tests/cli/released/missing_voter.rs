@@ -32,7 +32,7 @@ async fn two_voters_of_release_0_2_serve() {
     issue_certificates(&folder);
     let cluster = TwoVoters::start(&folder, "n1");
     stored::assert_dead_letters(&folder, &cluster.client).await;
-    cluster.assert_serves(2).await;
+    cluster.assert_serves().await;
     cluster.stop();
 }
 
@@ -71,7 +71,7 @@ async fn assert_two_voters_serve(release: &str) {
     let then = shown(&folder, "cluster.json").remove(0);
     let cluster = TwoVoters::start(&folder, text_of(&then, "leader"));
     stored::assert_content(&folder, &cluster.client).await;
-    cluster.assert_serves(then["rules"].as_u64().unwrap()).await;
+    cluster.assert_serves().await;
     cluster.stop();
 }
 
@@ -123,7 +123,7 @@ impl<'f> TwoVoters<'f> {
     }
 
     /// Checks that the voters have the old events and members, run children, and accept a write.
-    async fn assert_serves(&self, rules_of_release: u64) {
+    async fn assert_serves(&self) {
         let tree = async || self.client.ask(Query::Tree(None)).await.as_array().unwrap().clone();
         let runs = |row: &Value| row["kind"] == "process" && row["state"] == "running";
         let now = wait_until("a running child", SOON, tree, |rows| rows.iter().any(runs)).await;
@@ -142,8 +142,11 @@ impl<'f> TwoVoters<'f> {
         self.pando("apply new.toml");
         let written = self.client.ask(Query::Tree(Some(path("/new/one")))).await;
         assert_eq!(written[0]["path"], "/new/one");
-        // Nobody knows the version of the missing voter, so the rules are not raised.
-        assert_eq!(self.client.ask(Query::Cluster).await["rules"], rules_of_release);
+        // Nobody knows the version of the missing voter, so the rules are raised only to the oldest live version.
+        assert_eq!(
+            self.client.ask(Query::Cluster).await["rules"],
+            pando_protocol::added::OLDEST_LIVE_RULES
+        );
     }
 
     fn pando(&self, line: &str) -> Ran {

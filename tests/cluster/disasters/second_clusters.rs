@@ -1,9 +1,8 @@
 //! Tests that nodes of two clusters with one name never serve each other.
 
 use std::fs;
-use std::path::PathBuf;
 
-use pando_tests::cluster::{Cluster, Options, SOON, said, sleepers};
+use pando_tests::cluster::{SOON, said, sleepers};
 use pando_tests::needs;
 use pando_tests::wait::wait_until_blocking;
 
@@ -114,20 +113,11 @@ async fn a_running_agent_does_not_join_the_new_cluster_of_its_wiped_voter() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_with_the_folder_of_a_replaced_cluster_is_refused_and_says_why() {
-    an_old_folder_is_refused(cluster_of(3, 0).await).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_data_folder_of_a_replaced_cluster_is_refused_even_if_it_has_no_cluster_id() {
-    an_old_folder_is_refused(older_cluster(0).await).await;
-}
-
-async fn an_old_folder_is_refused(mut cluster: Cluster) {
+    let mut cluster = cluster_of(3, 0).await;
     let members = cluster.node("n3").data().join("members");
     wait_until_blocking("n3 to know the members", SOON, || members.exists(), |exists| *exists);
     kill(&mut cluster, &VOTERS);
     let [_, _, old] = VOTERS.map(|node| move_away(&mut cluster, node));
-    cluster.nodes().for_each(|node| node.set_program(current_program()));
     start(&mut cluster, &VOTERS);
     wait_for_ids(&mut cluster);
     wait_for_voters(&cluster, &VOTERS);
@@ -147,35 +137,4 @@ async fn an_old_folder_is_refused(mut cluster: Cluster) {
         rows[2]["session"].is_null() && rows[1]["session"].is_number()
     });
     assert!(cluster.nodes().all(|node| node.is_running()));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_gets_its_id_when_its_last_voter_is_upgraded() {
-    let mut cluster = older_cluster(1).await;
-    for node in ["n4", "n1", "n2", "n3"] {
-        assert!(!pando(&cluster, "cluster status").contains("cluster id"));
-        cluster.node(node).terminate();
-        cluster.node(node).wait_for_end();
-        cluster.node(node).set_program(current_program());
-        start(&mut cluster, &[node]);
-        wait_until_up(&mut cluster, &[node]);
-    }
-    let id = wait_for_ids(&mut cluster);
-    assert!(pando(&cluster, "cluster status").contains(&format!("cluster id {id}\n")));
-    assert!(cluster.nodes().all(|node| !node.log_tail(usize::MAX).contains(REFUSED)));
-}
-
-/// Three voters whose rules are too old for a cluster id. `PANDO_OLDER_NODE` can name the `pando-node` of a release.
-async fn older_cluster(agents: usize) -> Cluster {
-    let program = std::env::var_os("PANDO_OLDER_NODE").unwrap_or_else(|| env!("CARGO_BIN_EXE_older-node").into());
-    Cluster::with(Options {
-        program: Some(program.into()),
-        agents,
-        ..Options::default()
-    })
-    .await
-}
-
-fn current_program() -> PathBuf {
-    pando_tests::programs::folder().join("pando-node")
 }

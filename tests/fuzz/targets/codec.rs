@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pando_node_host::transport::cluster_id_check::Handshake;
 use pando_protocol::client::frames::FrameBuffer;
-use pando_protocol::codec::{CodecError, FRAME_LIMIT, LENGTH_BYTES, decode, encode, to_version_1};
+use pando_protocol::codec::{CodecError, FRAME_LIMIT, LENGTH_BYTES, decode, encode};
 use pando_protocol::message::{Answer, Call, Change, Found, Item, Query};
 use pando_protocol::page::PageRequest;
 use pando_protocol::session::{LeaderWord, Obituary, RunnerWord};
@@ -79,10 +79,6 @@ pub fn round_trip<T: Serialize + DeserializeOwned + PartialEq>(bytes: &[u8]) -> 
         decode::<T, FRAME_LIMIT>(&written).unwrap() == value,
         "the value has changed on its way through the codec"
     );
-    match to_version_1(&written) {
-        Ok(older) => _ = decode::<T, FRAME_LIMIT>(&older).unwrap(),
-        Err(error) => assert!(matches!(error, CodecError::TooNew(_)), "{error}"),
-    }
     Some(value)
 }
 

@@ -9,6 +9,7 @@
 //! Nothing here uses a clock or the system's randomness: a seed decides the whole run.
 
 pub mod application;
+pub mod command_versions;
 pub mod copies;
 pub mod coverage;
 pub mod drains;

@@ -184,12 +184,3 @@ fn a_large_entry_for_four_followers_on_a_thin_link_costs_no_election() {
     let trace = simulate("--seeds 507045 --seconds 2 --faults 0+2000:thin:all:10 250+1:large:all:1000");
     assert!(lines_with(&trace, LEADS).is_empty(), "{trace}");
 }
-
-#[test]
-fn older_rules_may_count_two_node_losses_in_one_step() {
-    let faults = "0+2000:loss:n1:1 375+1625:pause:n2 1109+282:kill:all";
-    assert_in_order(
-        &simulate(&format!("--seeds 505287 --seconds 2 --faults {faults}")),
-        &["obituary", HEALED],
-    );
-}

@@ -64,17 +64,6 @@ fn a_node_does_not_report_its_guard_as_late_after_a_machine_suspend() {
 }
 
 #[test]
-fn an_uncharged_crash_during_the_upgrade_from_rules_version_6_costs_the_message_no_attempt() {
-    // Each voter knows the newest rules after its restart. A message has two attempts.
-    let faults = "1721+1:kill-guard:n3 1792+233:kill-guard:n2 2369+67:transfer:n2 7950+50:kill:n1";
-    let trace = simulate(&format!("--seeds 1022 --seconds 8 --faults {faults}"));
-    let crash = "poison-54 crashes its worker";
-    let switch = format!("switching the cluster to them version={}", pando_supervision::RULES);
-    assert!(trace.contains("the node starts with rules 6"), "{trace}");
-    assert_in_order(&trace, &[crash, &switch, crash, crash]);
-}
-
-#[test]
 fn the_simulator_reports_a_needlessly_killed_child_even_at_the_start_or_in_a_long_election() {
     // No cluster can bear this loss, but lost packets excuse nothing.
     for fault in ["600+150:pause:leader", "0+4000:kill:leader"] {

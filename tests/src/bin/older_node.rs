@@ -1,8 +1,7 @@
-//! Builds a `pando-node` that knows only the first version of the rules.
-//! A cluster of such nodes refuses mailboxes and pools until the last of its voters is replaced.
+//! Builds a `pando-node` that knows only the rules of the previous release.
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    pando_node::program::main(1)
+    pando_node::program::main(pando_protocol::added::OLDEST_LIVE_RULES)
 }

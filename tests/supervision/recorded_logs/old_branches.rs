@@ -8,17 +8,8 @@ use pando_supervision::instrumentation::{Condition, old_branches_of, visits, wit
 use super::conditions::{self, Call};
 use super::{HOW_TO_RECORD, LOGS};
 
-/// These conditions only answer questions, so no state depends on them. Each row is one call, with its file and change.
-const ONLY_READING: &[(&str, &str)] = &[
-    ("mail/delivery.rs", "MARK_REDELIVERIES"),
-    ("mail/delivery.rs", "CHECK_NODE_BEFORE_TRIAL"),
-    ("mail/report.rs", "PURGE_FREES_IDS"),
-    ("report/views.rs", "INDEXED_PLACEMENT"),
-    ("report/waiting.rs", "INDEXED_PLACEMENT"),
-];
-
 /// No known log tells the branches of these conditions apart, but a stored log may. So their old branches must stay,
-/// and no test notices if they go.
+/// and no test notices if they go. Each row is one call, with its file and change.
 const UNGUARDED: &[(&str, &str)] = &[
     ("apply.rs", "TIMERS_ONCE_PER_ENTRY"),
     ("endings/exits.rs", "UPDATE_IN_PLACE"),
@@ -53,7 +44,7 @@ const UNGUARDED: &[(&str, &str)] = &[
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn a_recorded_state_changes_if_a_condition_loses_its_old_branch() {
-    let mut rows = [ONLY_READING, UNGUARDED].concat();
+    let mut rows = UNGUARDED.to_vec();
     let mut unlisted = Vec::new();
     for call in without_a_log(conditions::all(), &LOGS) {
         match rows.iter().position(|row| is_row_of(&call, row)) {

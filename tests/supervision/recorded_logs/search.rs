@@ -1,5 +1,6 @@
 //! Makes a short log for the old branch of a condition: it replays the stories under the version before the change.
 
+use pando_rules_harness::rules::command_versions::is_written_under;
 use pando_rules_harness::rules::recorded::{self, Log, final_hash};
 use pando_supervision::instrumentation::{Condition, old_branches_of, without_old_branch};
 use pando_supervision::{Command, RULES, Stamp};
@@ -31,7 +32,7 @@ fn under(version: u32, mut log: Log) -> Log {
             *rules = version.min(*rules);
         }
     }
-    log.retain(|(_, command)| command.readable_under(version).is_ok());
+    log.retain(|(_, command)| is_written_under(command, version));
     log
 }
 

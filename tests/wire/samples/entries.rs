@@ -7,6 +7,7 @@ use pando_protocol::message::Changed;
 use pando_protocol::spec::Enforcement;
 use pando_supervision::command::EndProof;
 use pando_supervision::{Batch, Command, Done, Outcome, Stamp};
+use pando_tests::rules::command_versions::is_written_under;
 
 use super::mail::mail_changed;
 use super::messages::{changed, changes, rejections, write};
@@ -68,7 +69,7 @@ pub fn batches() -> Vec<Batch> {
         .map(|command| batch(vec![command.clone()]))
         .collect::<Vec<_>>();
     // The recorded batch of several commands holds those of the first release.
-    commands.retain(|command| command.readable_under(2).is_ok());
+    commands.retain(|command| is_written_under(command, 2));
     [alone, vec![batch(commands)]].concat()
 }
 

@@ -43,7 +43,6 @@ pub async fn with_default_timeout(
 
 /// The time at which the handler around this command counts as hung.
 struct HandlerDeadline {
-    /// An older node does not say it.
     handling_timeout: Option<Duration>,
     /// The start of this command, which counts if the time of the last progress is unknown.
     begun: Instant,

@@ -11,7 +11,7 @@ use pando_protocol::message::Freshness;
 use pando_protocol::token::Revocation;
 
 use super::{Validity, failure};
-use crate::connection::{Connection, is_too_old, with};
+use crate::connection::{Connection, with};
 use crate::context::{self, Environment, Target};
 use crate::exit::Failure;
 use crate::{output, stderr};
@@ -118,15 +118,10 @@ fn report_renewal(holder: &PeerName, folder: &Path) -> Result<(), Failure> {
 }
 
 async fn revocations(target: &Target) -> Result<Vec<Revocation>, Failure> {
-    match with(target, async |connection| {
+    let read = with(target, async |connection| {
         connection.revocations(Freshness::Linearizable).await
-    })
-    .await
-    {
-        Ok(read) => read.confirmed(),
-        Err(failure) if is_too_old(&failure) => Ok(Vec::new()),
-        Err(failure) => Err(failure),
-    }
+    });
+    read.await?.confirmed()
 }
 
 /// Checks every folder before it writes the first one.

@@ -16,9 +16,6 @@ use crate::exit::Failure;
 use crate::output::{self, OutputFormat, Table};
 use crate::{human, stderr, timestamp};
 
-/// From this version of the rules on, a revocation covers the certificates of a node.
-const NODES_SINCE: u32 = 8;
-
 /// Revokes a name even if it looks like a typo, because the cluster has no list of all certificates.
 pub async fn revoke(name: NodeName, target: &Target) -> Result<(), Failure> {
     let own = context::resolve(target, &Environment::of_process())?.identity;
@@ -26,15 +23,6 @@ pub async fn revoke(name: NodeName, target: &Target) -> Result<(), Failure> {
         connection.let_reads_wait_for_leader();
         ensure_removed(connection, &name).await?;
         let known = KnownHolders::find(connection, &own).await;
-        if connection.cluster(Freshness::Linearizable).await?.confirmed()?.rules < Some(NODES_SINCE) {
-            let why = format!("the certificate of a node can be revoked only under version {NODES_SINCE} of the rules");
-            if known.nodes.contains(name.as_str()) && !known.clients.contains(name.as_str()) {
-                return Err(Failure::refused(anyhow!(
-                    "{name} was a node, and {why}: finish the upgrade first"
-                )));
-            }
-            stderr::eprint_message(format_args!("this covers no node, because {why}"));
-        }
         let change = TokenChange::RevokeCertificates {
             name: name.clone(),
             now: human::now(),

@@ -42,7 +42,7 @@ pub fn render(rows: &[NodeRow], colour: bool) -> String {
             confine,
         } = abilities;
         let mut why = match row.enforces {
-            None => vec!["it has not reported its limits: it or a voter may be too old"],
+            None => vec!["it has not reported its limits"],
             Some(_) => {
                 let lacks = [
                     (user, "it does not run as root"),
@@ -65,7 +65,6 @@ pub fn render(rows: &[NodeRow], colour: bool) -> String {
                     confines = "if true".into();
                 }
             }
-            None if row.enforces.is_some() => why.push("it or a voter is too old for confinement"),
             None => {}
         }
         let files = if open_files == 0 {

@@ -2,22 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use pando_protocol::added;
 use pando_protocol::deploy::MoveGoal;
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::message::Freshness;
 
 use crate::connection::Connection;
 use crate::exit::Failure;
 
-/// The runs that stay on a node. A cluster with older rules knows none.
+/// The runs that stay on a node.
 pub async fn staying_on(connection: &Connection, node: &NodeName) -> Result<BTreeSet<Path>, Failure> {
-    if !connection
-        .has_rules(added::HOMES.since, Freshness::Linearizable)
-        .await?
-    {
-        return Ok(BTreeSet::new());
-    }
     let runs = connection.moves(MoveGoal::Staying(node.clone())).await?.confirmed()?;
     Ok(runs.into_iter().map(|run| run.path).collect())
 }

@@ -8,19 +8,18 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
-use pando_protocol::added;
+use pando_protocol::added::{OLD_CLUSTER_ADVICE, OLDEST_LIVE_RULES};
 use pando_protocol::deploy::{MoveGoal, PlannedChange};
-use pando_protocol::handover::HandoverStage;
+use pando_protocol::handover::{HandoverStage, HandoverStatus};
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::message::Change;
 use pando_protocol::message::Freshness::Linearizable;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::sentences::no_majority_without;
 use pando_protocol::session::Build;
-use pando_protocol::view::{ClusterRow, NodeState};
+use pando_protocol::view::{BuildRow, ClusterRow, NodeState};
 use tokio::time::Instant;
 
-use self::in_place::UpgradeWay;
 use self::interruptions::Interruptions;
 use super::slow_stops::warn_of_slow_stops;
 use super::staying::{names, staying_on};
@@ -89,19 +88,14 @@ impl UpgradeCommand {
 
     /// Waits, moves workers away for a restart, and says what will be interrupted. Returns the trees that were whole
     /// before the moves.
-    async fn prepare(&self, interruptions: &Interruptions<'_>, cluster: &ClusterRow) -> Result<Vec<Path>, Failure> {
+    async fn prepare(&self, interruptions: &Interruptions<'_>) -> Result<Vec<Path>, Failure> {
         let &Interruptions { connection, node, .. } = interruptions;
-        if cluster.rules < Some(added::DEPLOYING.since) {
-            return whole_trees(connection).await;
-        }
         let patience = self.wait_for_jobs(interruptions, self.timeout).await?;
         let trees = whole_trees(connection).await?;
         if !interruptions.is_in_place {
-            if cluster.rules >= Some(added::HOMES.since) {
-                connection
-                    .change(Change::Planned(PlannedChange::ExpectReturn(node.clone())))
-                    .await?;
-            }
+            connection
+                .change(Change::Planned(PlannedChange::ExpectReturn(node.clone())))
+                .await?;
             move_workers_away(connection, node).await?;
             warn_of_slow_stops(connection, node, &runs_on(connection, node).await?).await;
             // Another job may have begun during the moves.
@@ -114,35 +108,34 @@ impl UpgradeCommand {
     async fn upgrade(&self, connection: &Connection) -> Result<(), Failure> {
         let node = &self.node;
         connection.let_reads_wait_for_leader();
+        let cluster = connection.cluster(Linearizable).await?.confirmed()?;
+        refuse_old_releases(&cluster)?;
         let session = session_of(connection, node).await?.ok_or_else(|| {
             Failure::refused(anyhow!(
                 "node {node} is not up: start it, and it runs the program that is installed"
             ))
         })?;
-        let cluster = connection.cluster(Linearizable).await?.confirmed()?;
-        let installed = installed_build(connection, &cluster, node).await?;
-        let UpgradeWay { obstacle, guard, stage } = in_place::check(connection, &cluster, node).await?;
-        let can_be_asked = guard.is_some();
+        let installed = connection.upgrade(node.clone(), false, false).await?;
+        let HandoverStatus {
+            obstacle, guard, stage, ..
+        } = in_place::check(connection, node).await?;
         // Without a build id after the version, two different builds can have the same name.
-        if let Some(build) = installed
-            .as_ref()
-            .filter(|build| build.name.contains('+') && runs(&cluster, node, build))
-        {
-            let old_guard = guard.filter(|guard| *guard != build.name);
+        if installed.name.contains('+') && runs(&cluster, node, &installed) {
+            let old_guard = Some(guard).filter(|guard| *guard != installed.name);
             if old_guard.is_none() || !self.restart {
                 in_place::report_last(connection, node, &stage, self.timeout).await?;
                 if matches!(stage, HandoverStage::Busy(_)) {
-                    self.wait_for_return(connection, &cluster, None, Some(build), Instant::now())
+                    self.wait_for_return(connection, &cluster, None, &installed, Instant::now())
                         .await?;
                 }
                 emit(&format!(
                     "{node} already runs {}, the build that is installed on its machine\n",
-                    build.name
+                    installed.name
                 ))?;
                 return old_guard.map_or(Ok(()), |guard| in_place::name_guard(&guard));
             }
         }
-        // The node checks this again, but an old one cannot, and leadership should not move in vain.
+        // The node checks this again, but leadership should not move in vain.
         if !self.force
             && let Some(why) = no_majority_without(node, &connection.members(Linearizable).await?.confirmed()?)
         {
@@ -155,7 +148,6 @@ impl UpgradeCommand {
         let is_in_place = !self.restart && obstacle.is_none();
         if let Some(why) = obstacle
             && !self.restart
-            && installed.is_some()
         {
             emit(&format!("the children of {node} must restart, because {why}\n"))?;
         }
@@ -163,9 +155,8 @@ impl UpgradeCommand {
             connection,
             node,
             is_in_place,
-            can_be_asked,
         };
-        let trees = self.prepare(&interruptions, &cluster).await?;
+        let trees = self.prepare(&interruptions).await?;
         if !is_in_place {
             name_single_children(connection, node).await?;
         }
@@ -180,10 +171,10 @@ impl UpgradeCommand {
             in_place::hand_over(connection, node, self.force, self.timeout).await?;
             started = Instant::now();
         } else {
-            restart(connection, node, installed.as_ref(), self.force).await?;
+            restart(connection, node, &installed, self.force).await?;
         }
         let ending = (!is_in_place).then_some(session);
-        self.wait_for_return(connection, &cluster, ending, installed.as_ref(), started)
+        self.wait_for_return(connection, &cluster, ending, &installed, started)
             .await?;
         emit(&waiting::until_all_whole(connection, &trees, started, self.timeout).await?)
     }
@@ -194,7 +185,7 @@ impl UpgradeCommand {
         connection: &Connection,
         cluster: &ClusterRow,
         ending: Option<SessionId>,
-        installed: Option<&Build>,
+        installed: &Build,
         started: Instant,
     ) -> Result<(), Failure> {
         let node = &self.node;
@@ -208,19 +199,23 @@ impl UpgradeCommand {
     }
 }
 
-/// The build on the node's disk; `None` if the node, or the voter that answers, is too old to tell.
-async fn installed_build(
-    connection: &Connection,
-    cluster: &ClusterRow,
-    node: &NodeName,
-) -> Result<Option<Build>, Failure> {
-    if cluster.builds.is_empty() || build_of(cluster, node).is_some_and(|build| build.rules < added::UPGRADE.since) {
-        return Ok(None);
+/// Refuses an upgrade beside releases before the previous one, because the new program would not work with them.
+fn refuse_old_releases(cluster: &ClusterRow) -> Result<(), Failure> {
+    let is_old = |row: &&BuildRow| row.build.as_ref().is_some_and(|build| build.rules < OLDEST_LIVE_RULES);
+    let old = Vec::from_iter(cluster.builds.iter().filter(is_old).map(|row| row.node.as_str()));
+    if !old.is_empty() {
+        return Err(Failure::refused(anyhow!(
+            "no node is upgraded, because these nodes run a release before 0.10: {}; {OLD_CLUSTER_ADVICE}",
+            old.join(", ")
+        )));
     }
-    match connection.upgrade(node.clone(), false, false).await {
-        Err(failure) if matches!(failure.rejection(), Some(Rejection::BadRequest(_))) => Ok(None),
-        installed => installed.map(Some),
+    if cluster.rules < Some(OLDEST_LIVE_RULES) {
+        return Err(Failure::refused(anyhow!(
+            "no node is upgraded, because the cluster does not use version {OLDEST_LIVE_RULES} of the rules yet: \
+             start all voters, and remove --hold-rules"
+        )));
     }
+    Ok(())
 }
 
 /// Workers that cannot move stop with their node, as all other children do.
@@ -288,22 +283,14 @@ async fn whole_trees(connection: &Connection) -> Result<Vec<Path>, Failure> {
     Ok(whole)
 }
 
-async fn restart(
-    connection: &Connection,
-    node: &NodeName,
-    installed: Option<&Build>,
-    force: bool,
-) -> Result<(), Failure> {
-    let Some(build) = installed else {
-        return emit(&format!(
-            "{node} cannot be restarted from here, because an old build is running: restart it on its machine now, for \
-             example with `systemctl restart pando-node`\n"
-        ));
-    };
+async fn restart(connection: &Connection, node: &NodeName, installed: &Build, force: bool) -> Result<(), Failure> {
     match connection.upgrade(node.clone(), true, force).await {
         // The node may shut down before its answer is out. Its return then shows that it got the request.
         Err(failure) if failure.rejection() != Some(&Rejection::Unknown) => Err(failure),
-        _ => emit(&format!("{node} stops its children and restarts with {}\n", build.name)),
+        _ => emit(&format!(
+            "{node} stops its children and restarts with {}\n",
+            installed.name
+        )),
     }
 }
 
@@ -312,7 +299,7 @@ async fn poll_return(
     connection: &Connection,
     node: &NodeName,
     ending: Option<SessionId>,
-    installed: Option<&Build>,
+    installed: &Build,
     goal: &mut Option<u64>,
 ) -> Result<WaitProgress<()>, Failure> {
     match session_of(connection, node).await? {
@@ -321,8 +308,11 @@ async fn poll_return(
         Some(_) => {}
     }
     let cluster = connection.cluster(Linearizable).await?.confirmed()?;
-    if let Some(build) = installed.filter(|build| !runs(&cluster, node, build)) {
-        return Ok(WaitProgress::NotYet(format!("it is up, but not with {}", build.name)));
+    if !runs(&cluster, node, installed) {
+        return Ok(WaitProgress::NotYet(format!(
+            "it is up, but not with {}",
+            installed.name
+        )));
     }
     let allowed = cluster.applied.saturating_sub(*goal.get_or_insert(cluster.applied));
     if cluster

@@ -6,7 +6,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::message::{Change, Freshness};
@@ -23,11 +22,12 @@ use super::ending::TaskEnding;
 use super::input::TaskInput;
 use super::interrupts::Interrupts;
 use super::streams::{TaskProgress, TaskStreams};
-use super::task_output::{RETRY_LIMIT, TaskOutput};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::{human, stderr};
 
+/// After the task has exited, its last output is asked for again for so long.
+const RETRY_LIMIT: Duration = Duration::from_secs(10);
 /// The pauses between two reads grow while the task is quiet.
 const PAUSES: Pauses = Pauses::doubling(Duration::from_millis(20), LONGEST_PAUSE);
 /// This is also the pause before a failed request is repeated.
@@ -63,13 +63,8 @@ impl<'c> Task<'c> {
         interrupts: &mut Interrupts,
     ) -> Result<TaskEnding, Failure> {
         let has_terminal = spec.exec_target().is_some_and(|exec| exec.terminal.is_some());
-        let is_attached = match self.connection.change(Change::Apply(attached(spec.clone()))).await {
-            Err(failure) if may_be_too_old(&failure) && spec.exec_target().is_none() => {
-                self.connection.change(Change::Apply(spec)).await.map(|_| false)
-            }
-            other => other.map(|_| true),
-        };
-        let mut attended = pin!(self.supervise(input, is_attached?, has_terminal));
+        self.connection.change(Change::Apply(attached(spec))).await?;
+        let mut attended = pin!(self.supervise(input, has_terminal));
         let code = tokio::select! {
             ending = &mut attended => return ending,
             code = interrupts.next() => code,
@@ -95,27 +90,15 @@ impl<'c> Task<'c> {
         Ok(TaskEnding::Final { code, remark: None })
     }
 
-    async fn supervise(
-        &self,
-        input: &mut TaskInput,
-        is_attached: bool,
-        has_terminal: bool,
-    ) -> Result<TaskEnding, Failure> {
+    async fn supervise(&self, input: &mut TaskInput, has_terminal: bool) -> Result<TaskEnding, Failure> {
         let renewing = async {
             loop {
                 sleep(self.abandon_after / RENEWALS).await;
                 _ = self.renew().await;
             }
         };
-        let watching = async {
-            if is_attached {
-                self.watch_streams(input, has_terminal).await
-            } else {
-                self.watch_log(input).await
-            }
-        };
         let ending = tokio::select! {
-            ending = watching => ending,
+            ending = self.watch_streams(input, has_terminal) => ending,
             never = renewing => never,
         };
         // If this fails, the cluster deletes the task later.
@@ -196,54 +179,6 @@ impl<'c> Task<'c> {
         }
     }
 
-    /// Prints the log until the task is over. A node reports an exit after it has stored the output, and each round
-    /// reads the state before the output. So the last round finds all lines.
-    async fn watch_log(&self, input: &mut TaskInput) -> Result<TaskEnding, Failure> {
-        let mut output = TaskOutput::new(self.connection, self.path.clone());
-        let mut pauses = PAUSES;
-        let mut has_waited = false;
-        let mut has_lost_input = false;
-        loop {
-            if !has_lost_input
-                && input
-                    .bytes_at(0)
-                    .now_or_never()
-                    .is_some_and(|read| read.is_ok_and(|bytes| !bytes.is_empty()))
-            {
-                stderr::eprint_message(
-                    "pando: the task does not get standard input: upgrade the cluster, or use --no-input",
-                );
-                has_lost_input = true;
-            }
-            let Explanation { row, last, .. } = match self.poll_state().await {
-                Ok(explanation) => explanation,
-                Err(why) => return Ok(TaskEnding::cut_short(why)),
-            };
-            let last = last.as_ref().and_then(CauseChain::innermost);
-            if let Some(ending) = TaskEnding::of(row.state, last) {
-                if let Some(node) = last
-                    .filter(|last| last.class != CauseClass::NodeLost)
-                    .and_then(|last| last.node.as_ref())
-                {
-                    output.print_rest(node).await?;
-                }
-                return Ok(match ending {
-                    TaskEnding::Final { code: 0, .. } if output.has_gap => TaskEnding::cut_short(INCOMPLETE.into()),
-                    TaskEnding::Final { code: 0, .. } if has_lost_input => {
-                        TaskEnding::cut_short("the task succeeded, but it ran without its input".into())
-                    }
-                    ending => ending,
-                });
-            }
-            report_if_waiting(&row, &mut has_waited);
-            match &row.node {
-                Some(node) if output.print_new(node).await? => pauses.reset(),
-                _ => pauses.grow(),
-            }
-            sleep(pauses.current()).await;
-        }
-    }
-
     /// The state of the task as a leader confirms it. The error says why there will be none.
     async fn poll_state(&self) -> Result<Explanation, String> {
         let begun = Instant::now();
@@ -293,12 +228,4 @@ fn attached(mut spec: TreeSpec) -> TreeSpec {
         }
     }
     spec
-}
-
-/// Whether the refusal may come from nodes that do not know attached tasks. If it does not, it will come again.
-fn may_be_too_old(failure: &Failure) -> bool {
-    matches!(
-        failure.rejection(),
-        Some(Rejection::RulesTooOld { .. } | Rejection::BadRequest(_) | Rejection::WrongState { .. })
-    )
 }

@@ -8,7 +8,7 @@ use pando_protocol::health::HealthReport;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::MailboxRow;
 use pando_protocol::message::ViewAge;
-use pando_protocol::problem::{NO_LEADER, Problem};
+use pando_protocol::problem::Problem;
 use pando_protocol::view::{EventRow, NodeRow, TreeRow};
 use tokio::time::Instant;
 
@@ -150,11 +150,9 @@ impl Model {
             }
             Update::Health(health) => self.health = health,
             Update::Problems(answer) => {
-                let Ok(Read { mut value, view }) = answer.result else {
+                let Ok(Read { value, .. }) = answer.result else {
                     return;
                 };
-                // A leader of release 0.8 lists this problem in its first second.
-                value.retain(|problem| problem.kind != NO_LEADER || !view.confirmed);
                 self.problems = Some(value);
             }
             Update::Mailboxes(answer) => {

@@ -12,7 +12,7 @@ use super::model::EVENTS_KEPT;
 use super::operation::KeyOperation;
 use super::updates::{Polled, Update, Watched};
 use crate::commands::logs::{self, LogLayout};
-use crate::connection::{Connection, Read, is_too_old};
+use crate::connection::{Connection, Read};
 use crate::exit::{Code, Failure};
 
 /// Uptimes grow without events: asked at least this often.
@@ -54,10 +54,7 @@ pub async fn run(
         _ = updates.send(Update::Health(health)).await;
         Ok(read)
     };
-    let problems = async || match connection.problems_at(root.clone(), *freshness).await {
-        Err(failure) if is_too_old(&failure) => std::future::pending().await,
-        answer => answer,
-    };
+    let problems = async || connection.problems_at(root.clone(), *freshness).await;
     let mailboxes = async || connection.mailboxes(root.clone(), *freshness).await;
     let nodes = async || connection.nodes(*freshness).await;
     let endpoint = || connection.endpoint().to_owned();
@@ -184,21 +181,19 @@ async fn follow(connection: &Connection, path: Path, updates: &mpsc::Sender<Upda
         let call = progress.request(std::mem::replace(&mut again, true)).into();
         let why = match connection.stream(call).await {
             Ok(mut items) => loop {
-                let mut new = Vec::new();
-                match items.next().await {
-                    Ok(Some(item)) => progress.receive(item, &mut new),
+                let item = match items.next().await {
+                    Ok(Some(item)) => item,
                     Ok(None) => break "the node closed the stream; trying another node".into(),
                     Err(error) => break error_text(error.into()),
-                }
-                for item in new {
-                    let shown = match item {
-                        Item::Log(line) => Update::Log(path.clone(), LogLayout::default().text(&line)),
-                        Item::Note(note) => Update::LogRemark(path.clone(), note),
-                        Item::Backup(_) | Item::LogStart { .. } | Item::Event(_) | Item::Failed(_) => continue,
-                    };
-                    if updates.send(shown).await.is_err() {
-                        return;
-                    }
+                };
+                progress.receive(&item);
+                let shown = match item {
+                    Item::Log(line) => Update::Log(path.clone(), LogLayout::default().text(&line)),
+                    Item::Note(note) => Update::LogRemark(path.clone(), note),
+                    Item::Backup(_) | Item::LogStart { .. } | Item::Event(_) | Item::Failed(_) => continue,
+                };
+                if updates.send(shown).await.is_err() {
+                    return;
                 }
             },
             Err(error) => error_text(error.into()),

@@ -175,7 +175,7 @@ pub mod tests {
 
     /// A report without problems, which may be older than the rows.
     pub fn calm() -> HealthReport {
-        HealthReport::from_problems(&[])
+        HealthReport::new(pando_protocol::health::HealthCoverage::Recent)
     }
 
     /// A member that is well.

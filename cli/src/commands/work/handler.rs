@@ -126,7 +126,7 @@ fn prepared(command: &[String], delivery: &Delivery) -> Command {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true);
-    // The command can thus be killed alone, and an older node does not send it the stop signal.
+    // The command can thus be killed alone.
     prepared.process_group(0);
     prepared.env("PANDO_MESSAGE_ID", without_nul(&message.id));
     prepared.env("PANDO_KEY", without_nul(key.as_deref().unwrap_or_default()));

@@ -27,7 +27,7 @@ pub struct HandlerPipes {
     /// At most one byte more than a reply may have.
     reply: Vec<u8>,
     reply_room: u64,
-    /// Set if the node has not said that a sender waits. The reply is still sent, because an older node never says so.
+    /// Set if no sender waits for the reply.
     log: Option<OutputLog>,
     stderr: ErrorLines,
 }

@@ -106,8 +106,6 @@ pub enum Progress {
 #[derive(Default)]
 pub struct RunWatch {
     pub progress: Progress,
-    /// Nodes before release 0.10 do not say whether they have installed the files.
-    pub is_on_old_node: bool,
     /// When the node has first said that the files are installed.
     installed_at: Option<Instant>,
 }
@@ -119,12 +117,10 @@ impl RunWatch {
 
     /// Takes the answer to a question that was sent at the time `asked`.
     pub fn take_answer(&mut self, expected: &Expectation, live: &LiveRun, asked: Instant) {
-        self.is_on_old_node = live.settings_hash.is_none();
         self.progress = self.judge(expected, live, asked);
     }
 
     fn judge(&mut self, expected: &Expectation, live: &LiveRun, asked: Instant) -> Progress {
-        // Nodes before release 0.10 send no hash.
         if expected
             .hash
             .zip(live.settings_hash)

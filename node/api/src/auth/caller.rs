@@ -9,13 +9,13 @@ use pando_node_host::transport::IncomingStream;
 use pando_protocol::client::identity::{self, PeerName, Role};
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::handover::HandoverStep;
+use pando_protocol::human;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::Requester;
 use pando_protocol::message::{Call, Change, Found, Freshness, Query, Reply};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::token::{TokenHash, TokenRow};
-use pando_protocol::{added, human};
 
 use crate::Api;
 use crate::routing::answered::mismatch;
@@ -206,8 +206,6 @@ impl Api {
                 .is_some_and(|tracker| tracker.seen().leader.is_none());
             if has_no_leader && cluster.tokens.contains_key(&hash) {
                 freshness = Freshness::Stale;
-            } else if !has_no_leader && cluster.head.rules < added::TOKENS.since {
-                return Ok(None); // The leader may be too old for the question.
             }
         }
         let answered = self

@@ -145,9 +145,8 @@ impl Api {
                 all,
                 is_confirmed: view.confirmed,
             }),
-            Err(refusal @ (Rejection::NoLeader { .. } | Rejection::Busy { .. })) => Err(refusal),
-            // A voter that does not know the query is too old for revocations.
-            _ => Ok(FetchedRevocations::default()),
+            Ok(_) => Err(crate::mismatch()),
+            Err(refusal) => Err(refusal),
         }
     }
 

@@ -13,7 +13,6 @@ use pando_supervision::report::turns::{FileWish, file_wishes, has_file_wishes};
 use tokio::time::sleep;
 
 use crate::Api;
-use crate::handlers::files::checks_folders;
 
 /// The shortest time between two reads of the state, however busy the log is.
 const POLL_EVERY: Duration = Duration::from_millis(250);
@@ -66,7 +65,7 @@ impl Api {
             .await;
         let has_arrived = matches!(&answer, Some(PeerFileAnswer::Has(files)) if !files.is_empty());
         // The node may have a folder from an earlier stay of the child.
-        if has_arrived && checks_folders(control, &node) && !spec.is_transitory() {
+        if has_arrived && !spec.is_transitory() {
             let children = runs.iter().map(|(child, _)| child.clone()).collect();
             answer = self
                 .ask_node(&node, &address, PeerFileCall::Check(children, spec))

@@ -51,7 +51,7 @@ impl Api {
         }
     }
 
-    /// Does the waiting of a [`Query::AwaitReply`], and then replaces it with the plain query that older nodes know too.
+    /// Does the waiting of a [`Query::AwaitReply`], and then replaces it with the plain query.
     pub(crate) async fn hold_until_ended(&self, query: &mut Query) {
         let Query::AwaitReply { of, number, by, within } = query.clone() else {
             return;

@@ -10,7 +10,6 @@ use pando_node_host::threads::DiskThreads;
 use pando_node_runner::files::on_own_thread;
 use pando_node_runner::left_data::{has_marker, unused_volumes};
 use pando_node_runner::work_folders::{folder_of, folders_of_run, measure, subfolders};
-use pando_protocol::added::{DISK_USAGE, Feature, LEFT_FOLDERS};
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::disk::{DiskUsage, FolderUsage, MAX_FOLDERS};
 use pando_protocol::files::FileReply;
@@ -42,15 +41,14 @@ impl Api {
         if node == self.own {
             return self.own_disk_usage(remove).await;
         }
-        self.ask_about_disk(node, PeerCall::Disk(remove), DISK_USAGE).await
+        self.ask_about_disk(node, PeerCall::Disk(remove)).await
     }
 
     pub(crate) async fn unused_volumes(&self, node: NodeName, question: Box<VolumeQuestion>) -> Answer {
         if node == self.own {
             return self.own_unused_volumes(question).await;
         }
-        self.ask_about_disk(node, PeerCall::UnusedVolumes(question), LEFT_FOLDERS)
-            .await
+        self.ask_about_disk(node, PeerCall::UnusedVolumes(question)).await
     }
 
     pub(crate) async fn own_unused_volumes(&self, question: Box<VolumeQuestion>) -> Answer {
@@ -64,15 +62,7 @@ impl Api {
         }
     }
 
-    async fn ask_about_disk(&self, node: NodeName, call: PeerCall, feature: Feature) -> Answer {
-        if self
-            .control
-            .as_ref()
-            .and_then(|control| control.builds.of(&node))
-            .is_some_and(|build| build.rules < feature.since)
-        {
-            return Err(feature.refused_by(node));
-        }
+    async fn ask_about_disk(&self, node: NodeName, call: PeerCall) -> Answer {
         let address = self.address_of(&node).await?;
         match self.peers.ask(&node, &address, &call, MEASURE_LIMIT).await {
             Ok(PeerAnswer::Led(answer)) => answer,
@@ -134,10 +124,7 @@ impl Api {
             change: Change::Planned(PlannedChange::FoldersPruned(self.own.clone(), paths)),
             by: None,
         };
-        if let Some(Found::Cluster(cluster)) = self.confirmed(Query::Cluster).await
-            && cluster.rules >= Some(LEFT_FOLDERS.since)
-            && let Err(why) = self.own_reply(Call::Write(write)).await
-        {
+        if let Err(why) = self.own_reply(Call::Write(write)).await {
             tracing::warn!(%why, "the cluster may still remember the pruned folders");
         }
     }

@@ -11,7 +11,6 @@ use pando_node_consensus::control::{Control, members_of};
 use pando_node_host::peer::{PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall};
 use pando_node_host::threads::Pool;
 use pando_node_runner::files::{QUESTION_LIMIT, TRANSFER_LIMIT};
-use pando_protocol::added;
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::files::{Checksum, ChildFile, FileCall, FileReply, MAX_SENT_FILE, MAX_TREE_FILES};
 use pando_protocol::ids::{NodeName, Path};
@@ -25,16 +24,11 @@ use pando_supervision::tree::revert::spec_to_restore;
 use tokio::time::Instant;
 
 use crate::Api;
-use crate::handlers::versions;
 use crate::routing::forward::no_leader;
 
 /// Nodes with their addresses.
 type Addresses = BTreeMap<NodeName, String>;
 
-/// Nodes that know this version of the rules answer [`PeerFileCall::Check`].
-const CHECKS_SINCE: u32 = 8;
-/// From this version on, the rules set [`ProcessSpec::has_new_archives`].
-const MARKS_SINCE: u32 = 8;
 /// The most children of a spec whose folders are checked at once. Others wait.
 const CHECKS_AT_ONCE: usize = 16;
 
@@ -44,7 +38,6 @@ impl Api {
         let Some(control) = &self.control else {
             return Err(Rejection::BadRequest("an agent stores no files".into()));
         };
-        versions::await_rules(control, added::FILES).await?;
         Ok(Reply::Files(match call {
             FileCall::Missing(files) => {
                 let answers = self
@@ -63,7 +56,6 @@ impl Api {
             }
             FileCall::UnusedVolumes(node, question) => return self.unused_volumes(node, question).await,
             FileCall::Prepare { child, spec } => {
-                versions::await_rules(control, added::DEPLOYING).await?;
                 FileReply::Downloading(self.prepare_for_apply(control, child, spec).await?)
             }
         }))
@@ -229,16 +221,7 @@ impl Api {
     ) -> Result<Vec<NodeName>, Rejection> {
         let cluster = control.cluster();
         OldArchives::of(&cluster, &child.tree()).mark(&mut spec);
-        let busy = self.prepare_ahead(control, child.clone(), spec.clone()).await?;
-        // Older rules store no mark, so the archives must also pass without it.
-        if busy.is_empty() && spec.has_new_archives && cluster.head.rules < MARKS_SINCE {
-            Arc::make_mut(&mut spec).has_new_archives = false;
-            let call = PeerFileCall::Prepare(spec.clone());
-            return self
-                .download_ahead(control, child, |name, node| can_run(name, node, &spec), call)
-                .await;
-        }
-        Ok(busy)
+        self.prepare_ahead(control, child, spec).await
     }
 
     async fn prepare_ahead(
@@ -278,7 +261,7 @@ impl Api {
         // Only a node can tell whether a package conflicts with another entry of the spec.
         let may_overlap = !spec.packages.is_empty() && spec.packages.len() + spec.files.len() > 1;
         let mut nodes = nodes_ahead(&cluster, &child, |name, node| can_run(name, node, &spec));
-        nodes.retain(|name, _| checks_folders(control, name) && (may_overlap || folders.contains_key(name)));
+        nodes.retain(|name, _| may_overlap || folders.contains_key(name));
         let call = |name: &NodeName| PeerFileCall::Check(folders.get(name).cloned().unwrap_or_default(), spec.clone());
         self.ask_each(nodes, call, |answers| answers.failure.is_some())
             .await
@@ -422,14 +405,6 @@ fn nodes_ahead(cluster: &Cluster, child: &Path, suits: impl Fn(&NodeName, &Node)
 fn can_run(name: &NodeName, node: &Node, spec: &ProcessSpec) -> bool {
     let is_able = node.too_old_for(spec).is_none() && node.can_enforce(spec.needed_abilities());
     is_able && spec.place.node.as_ref().is_none_or(|only| only == name) && spec.place.require.is_subset(&node.labels)
-}
-
-pub(crate) fn checks_folders(control: &Control, node: &NodeName) -> bool {
-    control
-        .cluster()
-        .nodes
-        .get(node)
-        .is_some_and(|node| node.rules >= CHECKS_SINCE)
 }
 
 fn has(files: &BTreeSet<Checksum>) -> Result<PeerFileCall, Rejection> {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use pando_node_host::handover::HANDOVER_VERSION;
 use pando_node_host::peer::{PeerAnswer, PeerCall};
-use pando_protocol::added::HANDOVER;
 use pando_protocol::deploy::{Deployment, MoveGoal, PlannedChange};
 use pando_protocol::handover::{HandoverStatus, HandoverStep};
 use pando_protocol::ids::{NodeName, Path};
@@ -82,25 +81,18 @@ impl Api {
         };
         let installed = program_switch::check(&self.build).await.map_err(refusal)?;
         let asked = Instant::now();
-        let Some(Found::Cluster(cluster)) = self.confirmed(Query::Cluster).await else {
+        if self.confirmed(Query::Cluster).await.is_none() {
             return Err(no_leader(
                 asked.elapsed(),
                 "only a leader can extend the lease for a handover",
             ));
-        };
-        let obstacle = if installed.handover != Some(HANDOVER_VERSION) {
-            Some(format!(
+        }
+        let obstacle = (installed.handover != Some(HANDOVER_VERSION)).then(|| {
+            format!(
                 "{} cannot take over the children of {}",
                 installed.build.name, self.build.name
-            ))
-        } else if cluster.rules < Some(HANDOVER.since) {
-            Some(format!(
-                "the cluster does not use version {} of the rules yet",
-                HANDOVER.since
-            ))
-        } else {
-            None
-        };
+            )
+        });
         Ok((installed.build.name, obstacle))
     }
 

@@ -129,12 +129,7 @@ impl Api {
     async fn ask_for_live_runs(&self, cluster: &Cluster, nodes: BTreeSet<NodeName>, scope: LiveScope) -> LiveRuns {
         let mut asked = Vec::new();
         for name in nodes.into_iter().take(MOST_NODES) {
-            // A node that has not reported its limits is too old for the question.
-            if let Some(node) = cluster
-                .nodes
-                .get(&name)
-                .filter(|node| node.leases() > 0 && node.enforces.is_some())
-            {
+            if let Some(node) = cluster.nodes.get(&name).filter(|node| node.leases() > 0) {
                 asked.push(tokio::time::timeout(
                     NODE_LIMIT,
                     self.live_runs_of(name, &node.address, &scope),

@@ -46,7 +46,6 @@ impl Api {
         options: Option<LogReadOptions>,
         sink: &ItemSink,
     ) -> Result<(), StreamStop> {
-        let is_older = options.is_none();
         let mut request = LogRequest {
             path,
             tail,
@@ -64,7 +63,7 @@ impl Api {
         if !is_known && request.options.node.is_none() {
             self.find_removed(&mut request, sink).await?;
         }
-        let sending = send_collected(LogCollector::start(request, self.log_nodes()), is_older, sink);
+        let sending = send_collected(LogCollector::start(request, self.log_nodes()), sink);
         match permit {
             Some(permit) => permit.during(sending).await,
             None => sending.await,
@@ -80,7 +79,6 @@ impl Api {
         options: Option<LogReadOptions>,
         mut stream: IncomingStream,
     ) {
-        let is_older = options.is_none();
         let request = LogRequest {
             path,
             tail,
@@ -90,7 +88,7 @@ impl Api {
         match self.reserve_for(&request) {
             Ok(_reserved) => {
                 Pool::Read
-                    .run(LogSender::new(stream, is_older).serve_node(request, self.children.clone()))
+                    .run(LogSender::new(stream).serve_node(request, self.children.clone()))
                     .await;
             }
             Err(busy) => {

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use pando_node_host::peer::{PeerAnswer, PeerCall};
-use pando_protocol::added::{SERVICE_TERMS, SERVICES};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Found;
-use pando_protocol::service::{InstanceRow, ServiceRoute, UnservedAddress};
+use pando_protocol::service::InstanceRow;
 use pando_protocol::view::NodeRow;
 use pando_supervision::Cluster;
-use pando_supervision::report::services::{declared, has_binding_terms};
+use pando_supervision::report::services::declared;
 
 use crate::Api;
 use crate::handlers::live::NODE_LIMIT;
@@ -65,22 +64,6 @@ impl Api {
         for (answer, row) in join_all(nodes.into_iter().map(ask)).await.into_iter().zip(rows) {
             if let Some(PeerAnswer::Unserved(addresses)) = answer {
                 row.unserved = addresses;
-                if cluster
-                    .nodes
-                    .get(&row.name)
-                    .is_some_and(|node| node.rules < SERVICE_TERMS.since)
-                {
-                    let withheld =
-                        declared(cluster).filter(|service| has_binding_terms(cluster, service.address.port()));
-                    row.unserved
-                        .extend(withheld.map(|service| too_old(service, "allow and proxy_protocol")));
-                }
-            } else if cluster
-                .nodes
-                .get(&row.name)
-                .is_some_and(|node| (1..SERVICES.since).contains(&node.rules))
-            {
-                row.unserved = declared(cluster).map(|service| too_old(service, "services")).collect();
             }
         }
     }
@@ -96,19 +79,7 @@ impl Api {
         if name == self.own {
             return Some(here(self));
         }
-        let node = cluster
-            .nodes
-            .get(&name)
-            .filter(|node| node.leases() > 0 && node.rules >= SERVICES.since)?;
+        let node = cluster.nodes.get(&name).filter(|node| node.leases() > 0)?;
         self.peers.ask(&name, &node.address, &call, limit).await.ok()
-    }
-}
-
-fn too_old(service: &ServiceRoute, what: &str) -> UnservedAddress {
-    let why = format!("the node is too old for {what}; upgrade it");
-    UnservedAddress {
-        path: service.path.clone(),
-        address: service.address.to_string(),
-        why,
     }
 }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use pando_protocol::fixed_texts::is_node_warning;
 use pando_protocol::session::Build;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde::{Deserialize, Serialize};
@@ -18,7 +17,6 @@ use tokio::sync::Notify;
 /// The installed program has this long to check the node's settings.
 pub const CHECK_LIMIT: Duration = Duration::from_secs(5);
 /// If this variable is set, `pando-node check` prints no warnings, so its first line on standard error is the error.
-/// It is no flag, because an older build would refuse an unknown flag.
 pub const CHECK_WITHOUT_WARNINGS: &str = "PANDO_CHECK_WITHOUT_WARNINGS";
 
 /// Whether a node is about to stop, and whether it then switches programs. Clones share that.
@@ -172,11 +170,7 @@ async fn check_installed(running: &Build) -> Result<CheckedProgram, String> {
     };
     let Some(program) = program else {
         let stderr = String::from_utf8_lossy(&output.stderr);
-        // Older builds do not know the variable, and print their warnings before the error.
-        let reason = stderr
-            .lines()
-            .find(|line| !is_node_warning(line))
-            .unwrap_or("no message");
+        let reason = stderr.lines().next().unwrap_or("no message");
         return Err(format!(
             "is older or damaged, or refuses the node's settings ({}): {reason}",
             output.status

@@ -67,21 +67,11 @@ impl Api {
         };
         let asked = Instant::now();
         if freshness == Freshness::Linearizable {
-            // A leader of the first release does not know this query. Only small clusters get here with it.
-            let is_roots = query == Query::Roots;
             let call = Call::Read {
-                query: if is_roots { Query::Tree(None) } else { query.clone() },
+                query: query.clone(),
                 freshness,
             };
             if let Forwarded::Answered(mut answer) = self.to_leader(control, &call, READ_LIMIT, READ_LIMIT).await {
-                if is_roots
-                    && let Ok(Reply::Found {
-                        found: Found::Tree(rows),
-                        ..
-                    }) = &mut answer
-                {
-                    rows.retain(|row| row.path.depth() == 1);
-                }
                 if let Ok(Reply::Found {
                     found: Found::Cluster(row),
                     ..

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use pando_node_host::peer::{PeerAnswer, PeerCall};
-use pando_protocol::added::RELOAD;
 use pando_protocol::fixed_texts::is_unhandled_reload;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Answer, Found, Freshness, Query, Reply};
@@ -64,9 +63,6 @@ impl Api {
         };
         let cluster = control.cluster();
         let signal = signal.or_else(|| cluster.process(&path)?.spec.reload_signal);
-        if signal.is_none() && control.builds.of(&node).is_some_and(|build| build.rules < RELOAD.since) {
-            return Err(RELOAD.refused_by(node));
-        }
         let sent = if node == self.own {
             let sent = match signal {
                 Some(signal) => self.children.signal(path.clone(), signal).await,

@@ -8,8 +8,8 @@ use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Answer, Found, Freshness, Query, Reply};
 use pando_protocol::rejection::Rejection;
+use pando_protocol::sentences;
 use pando_protocol::view::{MemberRole, MemberRow};
-use pando_protocol::{added, sentences};
 use tokio::time::Instant;
 
 use crate::handlers::program_switch::{self, CHECK_LIMIT, UpgradeNotice};
@@ -112,8 +112,7 @@ impl Api {
     }
 
     async fn ask_whether_it_stays(&self, mut voter: MemberRow) -> MemberRow {
-        let build = self.control.as_ref().and_then(|control| control.builds.of(&voter.name));
-        if voter.name != self.own && build.is_none_or(|build| build.rules >= added::UPGRADE.since) {
+        if voter.name != self.own {
             let answer = self
                 .peers
                 .ask(&voter.name, &voter.address, &PeerCall::IsLeaving, ROUND_TRIP)

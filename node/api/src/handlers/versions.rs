@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_node_consensus::control::{Control, members_of};
-use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::message::{Call, Change};
+use pando_protocol::ids::Path;
+use pando_protocol::message::Change;
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{ProcessSpec, SupervisorSpec, Work};
@@ -21,7 +21,7 @@ const RAISE_LIMIT: Duration = Duration::from_secs(2);
 /// The node that a client asks does this, because an old leader could not even read the change.
 pub(crate) async fn admit(control: &Control, change: &Change) -> Result<(), Rejection> {
     if control.published.borrow().cluster.head.rules < RULES
-        && let Some(feature) = added::of_change(change).max(codec::newest_demand(change))
+        && let Some(feature) = codec::newest_demand(change)
     {
         await_rules(control, feature).await?;
     }
@@ -33,16 +33,13 @@ pub(crate) async fn admit(control: &Control, change: &Change) -> Result<(), Reje
 
 /// Whether a change needs no check of versions or files.
 pub(crate) fn is_plain(control: &Control, change: &Change) -> bool {
+    let is_about_spec = matches!(change.operation(), Operation::Apply(..))
+        || matches!(change, Change::Revert { .. } | Change::Restore(_));
     let current = control.published.borrow().cluster.head.rules;
-    let is_spec = matches!(change.operation(), Operation::Apply(..));
-    if matches!(change, Change::Revert { .. } | Change::Restore(_)) {
-        return false;
-    }
-    (current >= RULES && !is_spec)
-        || (codec::newest_demand(change).is_none() && added::of_change(change).is_none_or(|kind| kind.since <= current))
+    !is_about_spec && (current >= RULES || codec::newest_demand(change).is_none_or(|feature| feature.since <= current))
 }
 
-pub(crate) async fn await_rules(control: &Control, feature: added::Feature) -> Result<(), Rejection> {
+async fn await_rules(control: &Control, feature: added::Feature) -> Result<(), Rejection> {
     let needed = feature.since;
     let mut published = control.published.clone();
     let (current, membership) = {
@@ -58,7 +55,7 @@ pub(crate) async fn await_rules(control: &Control, feature: added::Feature) -> R
         .map(|member| member.name);
     let too_old = Vec::from_iter(
         members
-            .filter(|name| is_older(control, name, needed))
+            .filter(|name| control.builds.is_older(name, needed))
             .collect::<BTreeSet<_>>(),
     );
     if !too_old.is_empty() {
@@ -95,7 +92,7 @@ fn check_process(control: &Control, path: Path, spec: &ProcessSpec) -> Result<()
         .iter()
         .filter(|(_, node)| spec.place.require.is_subset(&node.labels));
     let all_older: Option<Vec<&str>> = eligible
-        .map(|(node, _)| is_older(control, node, since).then(|| node.as_str()))
+        .map(|(node, _)| control.builds.is_older(node, since).then(|| node.as_str()))
         .collect();
     let Some(nodes) = all_older.filter(|nodes| !nodes.is_empty()) else {
         return Ok(());
@@ -107,21 +104,7 @@ fn check_process(control: &Control, path: Path, spec: &ProcessSpec) -> Result<()
     Err(Rejection::WrongState { path, why })
 }
 
-/// The refusal of a call that cannot be forwarded, because the leader could not read it.
-pub(crate) fn unreadable_for(control: &Control, leader: &NodeName, call: &Call) -> Option<Rejection> {
-    let is_upgrading = control.published.borrow().cluster.head.rules < RULES;
-    if !is_upgrading {
-        return None;
-    }
-    let feature = added::beyond_protocol_1(call)?;
-    is_older(control, leader, feature.since).then(|| feature.refused_by(leader))
-}
-
-fn is_older(control: &Control, node: &NodeName, version: u32) -> bool {
-    control.builds.of(node).is_some_and(|build| build.rules < version)
-}
-
-/// Adds the versions to the leader's answer. Every voter knows them, so this works under an old leader too.
+/// Adds the versions to the leader's answer. Every voter knows them.
 pub(crate) fn add_builds(control: &Control, row: &mut ClusterRow) {
     let cluster = control.cluster();
     let nodes: BTreeSet<_> = cluster
@@ -136,5 +119,4 @@ pub(crate) fn add_builds(control: &Control, row: &mut ClusterRow) {
             build: control.builds.of(node),
         })
         .collect();
-    row.rules.get_or_insert(cluster.head.rules);
 }

@@ -10,7 +10,7 @@ use pando_protocol::added;
 use pando_protocol::child::{ErrorKind, Response};
 use serde::{Deserialize, Serialize};
 
-use super::{NodeSocket, listen_padded};
+use super::NodeSocket;
 
 /// A connection that nobody serves at the moment.
 #[derive(Debug)]
@@ -27,6 +27,7 @@ pub struct SavedNodeSocket {
     listener: DescriptorNumber,
     name: String,
     connections: Vec<SavedConnection>,
+    /// Only a node with a guard before 0.10 sends this second socket. It restarts, so the socket is not used.
     #[serde(default, with = "added::PaddedListener")]
     padded: Option<DescriptorNumber>,
 }
@@ -42,7 +43,6 @@ impl NodeSocket {
     /// Saves the socket for the next program.
     pub fn save(self, kept: &mut KeptDescriptors) -> SavedNodeSocket {
         let listener = kept.keep(self.listener);
-        let padded = self.padded.map(|padded| kept.keep(padded));
         let save = |PausedConnection {
                         stream,
                         unread,
@@ -56,7 +56,7 @@ impl NodeSocket {
             listener,
             name: self.name,
             connections: self.paused.into_iter().map(save).collect(),
-            padded,
+            padded: None,
         }
     }
 
@@ -75,13 +75,8 @@ impl NodeSocket {
                 unwritten,
             });
         }
-        let padded = match saved.padded {
-            Some(number) => Some(inherited.take(number)?.into()),
-            None => listen_padded(&saved.name),
-        };
         Ok(Self {
             listener: inherited.take(saved.listener)?.into(),
-            padded,
             name: saved.name,
             paused,
         })
@@ -126,7 +121,6 @@ mod tests {
     use std::os::unix::net::SocketAddr;
 
     use super::*;
-    use crate::node_socket::listen;
 
     fn hand_over(socket: NodeSocket) -> NodeSocket {
         let mut kept = KeptDescriptors::default();
@@ -140,22 +134,12 @@ mod tests {
     }
 
     #[test]
-    fn a_short_name_is_reached_with_and_without_padding_after_each_handover() {
-        let name = format!("pando-node-{:032x}", rand::random::<u128>());
-        let mut socket = NodeSocket {
-            listener: listen(&name).unwrap(),
-            padded: None,
-            name: format!("@{name}"),
-            paused: Vec::new(),
-        };
-        for _ in 0..2 {
-            socket = hand_over(socket);
-            assert_eq!(socket.name(), format!("@{name}"));
-            connect(&name).unwrap();
-            socket.listener.accept().unwrap();
-            connect(&format!("{name:\0<107}")).unwrap();
-            socket.padded.as_ref().unwrap().accept().unwrap();
-        }
-        assert!(hand_over(NodeSocket::open().unwrap()).padded.is_none());
+    fn the_socket_is_reached_under_its_name_after_a_handover() {
+        let before = NodeSocket::open().unwrap();
+        let name = before.name().to_owned();
+        let socket = hand_over(before);
+        assert_eq!(socket.name(), name);
+        connect(&name[1..]).unwrap();
+        socket.listener.accept().unwrap();
     }
 }

@@ -40,7 +40,7 @@ impl Api {
         if error.kind() == ErrorKind::ConnectionReset {
             error = ask().await.err()?; // The old connection to a dead voter may just have timed out.
         }
-        // Any other error is a reaction of the voter, such as that of an old build which does not know the call.
+        // Any other error is a reaction of the voter.
         matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::ConnectionRefused).then(|| {
             let message = format!("the voter {name} at {address} does not answer {}", self.own);
             Trouble::new(ProblemKind::VoterSilent.as_str(), name.clone(), message, ADVICE)

@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use crate::Api;
 use crate::handlers::transfer;
-use crate::handlers::versions;
 
 /// A write is tried again with other leaders for this long. A try that a leader works on may take [`LONGEST_CHANGE`].
 pub(crate) const WRITE_LIMIT: Duration = Duration::from_secs(4);
@@ -151,9 +150,6 @@ impl Api {
     /// Asks another node as the leader, and gives up as soon as yet another one leads.
     async fn ask(&self, control: &Control, leader: &Leader, call: &Call, end: Instant) -> AttemptOutcome {
         let Leader { name, address } = leader;
-        if let Some(refusal) = versions::unreadable_for(control, name, call) {
-            return AttemptOutcome::Answered(Err(refusal));
-        }
         let question = PeerCall::Lead(call.clone());
         let left = end.saturating_duration_since(Instant::now());
         let answer = self.peers.ask(name, address, &question, left);

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use pando_node_host::transport::Lane;
-use pando_protocol::added;
 use pando_protocol::codec::{self, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Answer, Call, Channel, Item, better};
@@ -41,8 +40,6 @@ enum RelayOutcome {
     Unsure(Answer),
     /// This voter is busy and did nothing.
     Busy(Rejection),
-    /// This voter could not read the call.
-    TooOld(Rejection),
     /// This voter does not know this node: another may be asked, which has applied more.
     UnknownNode,
     /// This voter did not get the call, so another may be asked.
@@ -129,7 +126,6 @@ impl Api {
                     }
                 }
                 RelayOutcome::UnknownNode => is_unknown = true,
-                RelayOutcome::TooOld(refusal) => refused = Some(refusal),
                 RelayOutcome::NotSent => {}
                 RelayOutcome::Lost if may_be_repeated(call) => was_lost = true,
                 RelayOutcome::Lost => return Err(Rejection::Unknown),
@@ -195,13 +191,6 @@ impl Api {
         let Ok((mut writer, mut reader)) = opened else {
             return RelayOutcome::NotSent;
         };
-        if let Some(feature) = writer
-            .is_for_version_1()
-            .then(|| added::beyond_protocol_1(call))
-            .flatten()
-        {
-            return RelayOutcome::TooOld(feature.refused_by(name));
-        }
         if writer.send(call).await.is_err() {
             return RelayOutcome::NotSent;
         }

@@ -42,7 +42,7 @@ impl Api {
     async fn answer_client(self: Arc<Self>, mut stream: IncomingStream) {
         let (call, reserved) = match self.receive::<Call>(&mut stream).await {
             Ok(received) => received,
-            Err(refusal) => return deliver(encoded(&Err(readable(refusal, &stream))), stream).await,
+            Err(refusal) => return deliver(encoded(&Err(refusal)), stream).await,
         };
         let is_stream = call.is_stream();
         let pool = pool_of(&call);
@@ -71,10 +71,10 @@ impl Api {
                 .await;
             }
             Err(refusal) if is_stream => {
-                _ = stream.writer.send(&Item::Failed(readable(refusal, &stream))).await;
+                _ = stream.writer.send(&Item::Failed(refusal)).await;
                 stream.writer.finish();
             }
-            Err(refusal) => deliver(encoded(&Err(readable(refusal, &stream))), stream).await,
+            Err(refusal) => deliver(encoded(&Err(refusal)), stream).await,
         }
     }
 
@@ -177,7 +177,6 @@ impl Api {
 
 async fn answer_peer(answer: PeerAnswer, stream: IncomingStream) {
     let answer = match answer {
-        PeerAnswer::Led(Err(refusal)) => PeerAnswer::Led(Err(readable(refusal, &stream))),
         other => other,
     };
     if let Ok(body) = codec::encode::<ANSWER_LIMIT>(&answer) {
@@ -200,17 +199,6 @@ async fn deliver(body: Bytes, mut stream: IncomingStream) {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(peer = %stream.peer, %error, "the answer was not delivered"),
         Err(_) => stream.writer.abandon(),
-    }
-}
-
-/// The first release cannot read *busy*. It gets the refusal after which it tries again, with the true reason in it.
-fn readable(refusal: Rejection, stream: &IncomingStream) -> Rejection {
-    match refusal {
-        Rejection::Busy { .. } if stream.purpose.is_none() => Rejection::NoLeader {
-            waited: Duration::ZERO,
-            why: refusal.to_string(),
-        },
-        other => other,
     }
 }
 
@@ -251,12 +239,7 @@ impl ItemDelivery {
                     self.is_complete = true;
                     Ok(())
                 }
-                Err(StreamStop::Refused(why)) => {
-                    self.stream
-                        .writer
-                        .send(&Item::Failed(readable(why, &self.stream)))
-                        .await
-                }
+                Err(StreamStop::Refused(why)) => self.stream.writer.send(&Item::Failed(why)).await,
                 Err(StreamStop::Broken) => return,
             };
             if sent.is_err() {

@@ -66,7 +66,7 @@ impl Capacities {
     /// [`Self::smallest`] is being called, and rarely otherwise.
     ///
     /// `members` waits until this node leads, and returns the names and addresses of the Raft members. `ask` queries
-    /// one node. It returns `None` if that node does not answer, for example because its release is too old.
+    /// one node. It returns `None` if that node does not answer.
     pub async fn poll<M, A>(&self, members: impl Fn() -> M, ask: impl Fn(NodeName, String) -> A)
     where
         M: Future<Output = BTreeMap<NodeName, String>>,

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use pando_protocol::added::COMMIT_TIMES;
 use pando_supervision::mail::ahead_for;
 use pando_supervision::{Cluster, Command};
 
@@ -26,7 +25,7 @@ impl CommitTimes {
 
     /// The command that records the usual time, if there are messages and buffers would change by over a quarter.
     pub fn command(&self, cluster: &Cluster) -> Option<Command> {
-        if cluster.head.mail_bytes == 0 || cluster.head.rules < COMMIT_TIMES.since {
+        if cluster.head.mail_bytes == 0 {
             return None;
         }
         let mut times = self.0;
@@ -58,6 +57,5 @@ mod tests {
         assert_eq!(command(8, 50, &[1, 1, 1]), note(1));
         assert_eq!(command(8, 0, &[2, 900, 900, 3, 4]), None);
         assert_eq!(command(8, 50, &[60; 5]), None);
-        assert_eq!(command(7, 0, &[50; 5]), None, "an old voter could not read the command");
     }
 }

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::old_voters::OldVoters;
 use openraft::ServerState;
 use pando_node_host::directory::Directory;
 use pando_node_host::transport::Peers;
 use pando_node_host::transport::fixture::{Cluster, LIMIT, Node};
+use pando_protocol::added::OLDEST_LIVE_RULES;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
 use tempfile::TempDir;
@@ -45,6 +47,11 @@ pub(super) struct TestVoter {
 impl TestVoter {
     /// Starts a voter with an empty data folder. It accepts requests from `n1`.
     pub async fn start(cluster: &Cluster, id: RaftId) -> Self {
+        Self::knowing(cluster, id, OLDEST_LIVE_RULES + u32::try_from(id).unwrap()).await
+    }
+
+    /// The same for a voter that reports this version of the rules.
+    pub async fn knowing(cluster: &Cluster, id: RaftId, rules: u32) -> Self {
         let name: NodeName = format!("n{id}").parse().unwrap();
         let folder = tempfile::tempdir().unwrap();
         let Node {
@@ -57,7 +64,7 @@ impl TestVoter {
         let snapshots = SnapshotStore::open(folder.path()).unwrap();
         let (machine, published, _) = StateMachine::open(snapshots.clone(), RULES).unwrap();
         let config = Arc::new(raft_config("grove", &TIMES).validate().unwrap());
-        let raft = Raft::new(id, config, network(&peers), log.clone(), machine)
+        let raft = Raft::new(id, config, network(&peers, published.clone()), log.clone(), machine)
             .await
             .unwrap();
         let service = Service {
@@ -67,7 +74,7 @@ impl TestVoter {
             own: name.clone(),
             directory: Directory::new([("n1".parse().unwrap(), "n1:1".into())].into()),
             evidence: Default::default(),
-            rules: id.try_into().unwrap(),
+            rules,
             election: Default::default(),
         };
         let serving = service.clone();
@@ -138,12 +145,13 @@ impl TestVoter {
 }
 
 /// Creates Raft's network on this pool of connections.
-pub(super) fn network(peers: &Peers) -> Network {
+pub(super) fn network(peers: &Peers, published: watch::Receiver<Published>) -> Network {
     let deadlines = Deadlines::of(TIMES.heartbeat, TIMES.election_max);
     Network {
         peers: peers.clone(),
         deadlines,
         election: Default::default(),
         progress: Default::default(),
+        old_voters: OldVoters::new(published),
     }
 }

@@ -42,8 +42,7 @@ pub(super) async fn introduce_new_member(peers: &Peers, name: &NodeName, address
     let mut introduced = introduce(peers, name, address).await?;
     if introduced.initialised {
         let asked = send_request(peers, name, address, Request::HaveYouTakenPart).await;
-        // Treat the node as empty only if it answers that it was never a committed Raft member. An older release cannot
-        // answer that question, so it still counts as initialised.
+        // Treat the node as empty only if it answers that it was never a committed Raft member.
         introduced.initialised = !matches!(asked, Ok(Answer::TakenPart(false)));
     }
     Ok(introduced)

@@ -11,6 +11,7 @@ pub mod leader_record;
 pub mod leadership;
 pub mod members;
 pub mod network;
+pub mod old_voters;
 pub mod progress;
 pub mod proposer;
 pub mod questions;

@@ -40,6 +40,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::old_voters::OldVoters;
 use super::types::{CommittedLeaderId, Entry, Membership, RaftId, Types, Vote, Voter};
 use super::votes::Election;
 use super::wire::{self, Answer, AppendAnswer, Chunk, Envelope, Request, SnapshotHeader, SnapshotProgress};
@@ -86,6 +87,8 @@ pub struct Network {
     pub election: Election,
     /// Counts the progress of slow transfers of the log.
     pub progress: Progress,
+    /// Excludes the voters of old releases from elections.
+    pub old_voters: OldVoters,
 }
 
 /// The Raft client for one other voter. It uses either the connection for heartbeats or the one for all other Raft
@@ -101,6 +104,7 @@ pub struct Link {
     address: String,
     election: Election,
     progress: Progress,
+    old_voters: OldVoters,
     /// The stream on which the last heartbeat was answered. The next heartbeat uses it again.
     heartbeats: Option<(FrameWriter, FrameReader)>,
     /// The pause before the next transfer of a snapshot. It grows while the voter refuses them.
@@ -123,6 +127,7 @@ impl Network {
             address,
             election,
             progress,
+            old_voters: self.old_voters.clone(),
             heartbeats: None,
             snapshot_pause: Duration::ZERO,
         }
@@ -183,6 +188,8 @@ impl Link {
     }
 
     async fn vote_call(&self, request: Request, limit: Duration) -> Result<VoteResponse<Types>, RpcError> {
+        let check = async { self.old_voters.check(&self.peers, self.name()?, &self.address).await };
+        check.await.map_err(|error| unreachable(&error))?;
         match self.call(request, limit).await? {
             Answer::Vote(answer) => Ok(answer.into()),
             other => Err(unexpected_answer(&other)),
@@ -210,7 +217,7 @@ impl Link {
 
     async fn heartbeat_on(&mut self, stream: (FrameWriter, FrameReader), frames: &[u8]) -> io::Result<Appended> {
         let (mut writer, mut reader) = stream;
-        writer.send_unchanged(frames).await?;
+        writer.send_frames(frames).await?;
         let result = wire::append_result(reader.expect::<AppendAnswer>().await?).map_err(io::Error::other)?;
         // Keep the stream for the next heartbeat only after a success. After a conflict or a higher vote, the follower
         // reads nothing more from it.
@@ -285,7 +292,7 @@ impl Link {
     /// follower ends a stream once it has reported a conflict on it.
     async fn ask(&self, question: &AppendEntriesRequest<Types>) -> io::Result<AppendAnswer> {
         let (mut writer, mut reader) = self.open(Channel::RaftAppend, self.deadlines.open).await?;
-        writer.send_unchanged(&encode(self.to, question)?).await?;
+        writer.send_frames(&encode(self.to, question)?).await?;
         writer.finish();
         Ok(reader.expect::<AppendAnswer>().await?)
     }
@@ -303,6 +310,7 @@ impl Link {
             address,
             election,
             progress,
+            old_voters: self.old_voters.clone(),
             heartbeats: None,
             ..*self
         }
@@ -391,7 +399,7 @@ async fn send_appends(
         let written = match encode(to, &request) {
             // This write needs no timeout. The reader of the answers already expects an answer to this append, and
             // aborts this task if the transfer stalls.
-            Ok(frames) => writer.send_unchanged(&frames).await.map_err(io::Error::from),
+            Ok(frames) => writer.send_frames(&frames).await.map_err(io::Error::from),
             Err(error) => {
                 // Encoding fails if an entry exceeds the size limit of a frame. Such an entry can never be replicated,
                 // so it is a bug if one is in the log.

@@ -14,6 +14,7 @@
 use std::time::Duration;
 
 use openraft::impls::OneshotResponder;
+use pando_protocol::added::OLDEST_LIVE_RULES;
 use pando_protocol::codec::FRAME_LIMIT;
 use pando_protocol::rejection::Rejection;
 use pando_supervision::{Batch, Command, Outcome, Stamp, next_deadline};
@@ -164,8 +165,16 @@ impl Proposer {
                     .for_each(|proposal| answer(proposal.reply, Err(NotProposed::NotLeader)));
                 return;
             }
+            // The raise goes through the log, so that each voter applies the earlier entries under their own rules.
+            if self.published.borrow().cluster.head.rules < OLDEST_LIVE_RULES {
+                self.write_alone(Command::RaiseRules(OLDEST_LIVE_RULES), &clock, &id)
+                    .await;
+                continue;
+            }
+            // A child with `stop_after` keeps running for that long on a node that is cut off, so it must not be
+            // replaced earlier. A new leader restarts these waits, so that it measures the whole time on its own clock.
             if has_old_countdowns {
-                has_old_countdowns = !self.restart_countdowns(&clock, &id).await;
+                has_old_countdowns = !self.write_alone(Command::RestartCountdowns, &clock, &id).await;
                 continue;
             }
             let mut is_tick = false;
@@ -220,12 +229,9 @@ impl Proposer {
         }
     }
 
-    /// Writes a command that restarts the `stop_after` countdowns, and returns whether it was applied.
-    ///
-    /// A child with `stop_after` keeps running for that long on a node that is cut off, so it must not be replaced
-    /// earlier. A new leader restarts these waits, so that it measures the whole time on its own clock.
-    async fn restart_countdowns(&self, clock: &Clock, id: &CommittedLeaderId) -> bool {
-        let (proposal, outcome) = Proposal::new(Command::RestartCountdowns, None);
+    /// Writes an entry with only this command, and returns whether it was applied.
+    async fn write_alone(&self, command: Command, clock: &Clock, id: &CommittedLeaderId) -> bool {
+        let (proposal, outcome) = Proposal::new(command, None);
         self.write(clock, id, &mut vec![proposal]).await;
         let is_written = matches!(outcome.await, Ok(Ok(_)));
         if !is_written {

@@ -8,6 +8,8 @@
 //! not know the rules. A voter that is silent, or that answers with another Raft id, prevents the raise, because its
 //! version is unknown. A voter that later returns with an older program notices the newer state, and stops with an
 //! error.
+//!
+//! The raise to [`OLDEST_LIVE_RULES`] is different. It needs only a majority, and the proposer makes it before all else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,6 +17,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use pando_node_host::transport::Peers;
+use pando_protocol::added::OLDEST_LIVE_RULES;
 use pando_supervision::Command;
 
 use super::Raft;
@@ -28,15 +31,13 @@ use crate::storage::log::LogStore;
 /// How often the leader asks the Raft members again which version of the state machine's rules they know, while an
 /// upgrade is incomplete. Asking faster would not help, because an upgrade takes minutes anyway.
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// The version of the rules from which the files of the log are filled with zeros ahead.
-const FILLED_LOGS_SINCE: u32 = 8;
 
 /// Switches the cluster to a newer version of the state machine's rules as soon as all voters know that version.
 /// `known` is the newest version that this node knows. This never returns.
 pub async fn raise(raft: Raft, control: Control, peers: Peers, known: u32) {
     let mut last_logged = String::new();
     loop {
-        let version = control.leads_by_rules_below(known).await;
+        let version = control.leads_by_rules_below(known).await.max(OLDEST_LIVE_RULES);
         match known_to_all(&raft, &peers, known).await {
             Ok(all) if all > version => {
                 tracing::info!(
@@ -66,7 +67,7 @@ pub async fn raise(raft: Raft, control: Control, peers: Peers, known: u32) {
 pub async fn fill_log_once_raised(control: Control, log: LogStore) {
     let mut published = control.published.clone();
     if published
-        .wait_for(|now| now.cluster.head.rules >= FILLED_LOGS_SINCE)
+        .wait_for(|now| now.cluster.head.rules >= OLDEST_LIVE_RULES)
         .await
         .is_ok()
     {
@@ -214,7 +215,10 @@ mod tests {
     async fn the_leader_asks_every_voter_for_its_version_and_knows_none_while_one_is_silent() {
         let cluster = Cluster::new("grove");
         let [leader, _second, third] = TestVoter::led_by_first(&cluster).await;
-        assert_eq!(known_to_all(&leader.raft, &leader.peers, 9).await, Ok(2));
+        assert_eq!(
+            known_to_all(&leader.raft, &leader.peers, 99).await,
+            Ok(OLDEST_LIVE_RULES + 2)
+        );
         third.raft.shutdown().await.unwrap();
         let known = known_to_all(&leader.raft, &leader.peers, 9).await;
         assert!(

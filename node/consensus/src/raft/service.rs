@@ -86,7 +86,7 @@ impl Service {
     ///
     /// An error only means that the stream ended early, and can be ignored.
     pub async fn serve_append(&self, stream: IncomingStream) -> io::Result<()> {
-        if stream.purpose == Some(Purpose::Heartbeats) {
+        if stream.purpose == Purpose::Heartbeats {
             return self.serve_heartbeats(stream).await;
         }
         let IncomingStream {

@@ -1,6 +1,7 @@
 //! Passes one node's beats, which are requests to renew its lease, to the lease task.
 //! That task answers them once a majority has confirmed that this node still leads.
 
+use pando_protocol::added::OLDEST_LIVE_RULES;
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::{LeaderWord, RunnerWord};
 use tokio::sync::mpsc;
@@ -23,6 +24,7 @@ pub async fn serve(
 }
 
 /// Passes one lease renewal (beat) of `node` to the lease task, if this node leads. The answer goes to `outgoing`.
+/// The lease of a node that is too old is not renewed, so its children move to other nodes.
 pub fn forward_beat(
     node: &NodeName,
     message: RunnerWord,
@@ -37,6 +39,7 @@ pub fn forward_beat(
         answered_age,
     } = message
         && control.leads()
+        && !control.builds.is_older(node, OLDEST_LIVE_RULES)
     {
         lease_task.beat((node.clone(), session), number, answered_age, outgoing);
     }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use pando_protocol::added::{KEYS, MESSAGE_STATUS};
+use pando_protocol::added::OLDEST_LIVE_RULES;
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::keyed::MAX_STATE;
 use pando_protocol::session::{LeaderWord, RunnerWord};
@@ -91,6 +91,9 @@ impl DeliveryFeed {
         let &RunnerWord::Holds { session, hand, window } = message else {
             return;
         };
+        if self.control.builds.is_older(&self.node, OLDEST_LIVE_RULES) {
+            return;
+        }
         self.window = window.unwrap_or(u64::MAX);
         if self.sent.is_none_or(|(of, newest)| of != session || newest < hand) {
             self.sent = Some((session, hand));
@@ -110,7 +113,7 @@ impl DeliveryFeed {
                 return None;
             }
             let node = published.cluster.nodes.get(&self.node)?;
-            if node.current != Some(session) || node.rules < MESSAGE_STATUS.since {
+            if node.current != Some(session) {
                 return None;
             }
             self.sent_cancels = cancels;
@@ -134,7 +137,7 @@ impl DeliveryFeed {
             published.cluster.clone()
         };
         let rules = (*session, cluster.head.rules);
-        if self.sent_rules != Some(rules) && can_use_effects(&cluster, &self.node, *session) {
+        if self.sent_rules != Some(rules) {
             self.sent_rules = Some(rules);
             return Some(LeaderWord::Rules(cluster.head.rules));
         }
@@ -164,17 +167,6 @@ impl DeliveryFeed {
             hands,
         })
     }
-}
-
-/// Whether both the cluster and the node of this session are new enough for workers to store state and send follow-up
-/// messages. Only then does the leader send the node [`LeaderWord::Rules`], the version of the state machine's rules in
-/// use. An older node could not decode that message.
-fn can_use_effects(cluster: &Cluster, node: &NodeName, session: SessionId) -> bool {
-    cluster.head.rules >= KEYS.since
-        && cluster
-            .nodes
-            .get(node)
-            .is_some_and(|node| node.current == Some(session) && node.rules >= KEYS.since)
 }
 
 /// Counts the bytes that a node holds for its workers: the unfinished messages of `session` up to the delivery number

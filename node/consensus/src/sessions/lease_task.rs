@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pando_protocol::added::STORED_LEASES;
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::{LeaderWord, Obituary, ObituaryReply};
 use pando_supervision::cluster::Node;
@@ -283,13 +282,10 @@ impl LeaseTask {
 
     /// The command that records a new lease for the cluster, or else which nodes are late, if the state differs.
     fn finding(&self, leases: &Leases, advisor: &mut LeaseAdvisor) -> Option<Command> {
-        let (nodes, rules, grown) = {
+        let (nodes, grown) = {
             let cluster = &self.control.published.borrow().cluster;
-            (cluster.nodes.clone(), cluster.head.rules, cluster.head.grown_lease)
+            (cluster.nodes.clone(), cluster.head.grown_lease)
         };
-        if rules < STORED_LEASES.since {
-            return None;
-        }
         let now = Instant::now();
         let advised = advisor.advise(now, nodes.values().filter(|node| node.current.is_some()).count(), grown);
         if advised != grown {
@@ -434,10 +430,10 @@ fn commands_to_end(cluster: &Cluster, overdue: &[(Key, Duration)]) -> Vec<Comman
     for ((node, session), lease) in overdue {
         if cluster.session(node, *session).is_some_and(|session| !session.silent) {
             tracing::warn!(%node, %session, ?lease, "silent beyond its lease: its session ends");
-            ends.push((node.clone(), *session, EndProof::of_lease(*lease, cluster.head.rules)));
+            ends.push((node.clone(), *session, EndProof::Silence(*lease)));
         }
     }
-    if ends.len() > 1 && cluster.head.rules >= STORED_LEASES.since {
+    if ends.len() > 1 {
         return vec![Command::EndSessions(ends)];
     }
     ends.into_iter()

@@ -10,15 +10,13 @@ use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
 use pando_protocol::session::{DesiredChanges, LeaderWord};
 use pando_supervision::Cluster;
 use pando_supervision::cluster::{Member, Run, Session};
-use pando_supervision::desired::{Assignment, assignment, desired, gather};
+use pando_supervision::desired::{Assignment, assignment, gather};
 
 /// The children that the leader last told one node to run. It is valid for one stream, one session and one period of
 /// leadership.
 pub struct SentAssignments {
     /// The session, and the number of the period of leadership (epoch), for which this record is valid.
     pub under: (SessionId, u64),
-    /// Whether the runner understands [`LeaderWord::Changes`].
-    takes_changes: bool,
     /// Two values as of the last message to the node: the session's `revision` and the log index. The revision rises
     /// whenever the node's assigned children change, so an equal revision means that there is nothing to send.
     last: Option<(u64, u64)>,
@@ -34,10 +32,9 @@ pub struct SentAssignments {
 
 impl SentAssignments {
     /// The state of a stream on which nothing was sent yet.
-    pub fn nothing(under: (SessionId, u64), takes_changes: bool) -> Self {
+    pub fn nothing(under: (SessionId, u64)) -> Self {
         Self {
             under,
-            takes_changes,
             last: None,
             members: OrdMap::new(),
             runs: BTreeMap::new(),
@@ -61,9 +58,6 @@ impl SentAssignments {
         }
         let since = self.last.replace((session.revision, index)).map(|(_, index)| index);
         debug_assert!(since <= Some(index), "a runner must never be sent an older state");
-        if !self.takes_changes {
-            return desired(cluster, node, id, index).map(LeaderWord::Desired);
-        }
         let mut changed = Vec::new();
         let mut gone = Vec::new();
         for path in self.candidates(since.map(|_| &before), session) {
@@ -96,10 +90,9 @@ impl SentAssignments {
     }
 
     /// Returns the list of finishing runs if it has changed. It must be sent before the result of [`Self::next`].
-    /// `is_understood` says whether the node is known to read such a list. One that has a finishing run always is.
-    pub fn next_finishing(&mut self, is_understood: bool) -> Option<LeaderWord> {
+    pub fn next_finishing(&mut self) -> Option<LeaderWord> {
         let (_, index) = self.last?;
-        if self.has_sent_finishing || (self.finishing.is_empty() && !is_understood) {
+        if self.has_sent_finishing {
             return None;
         }
         self.has_sent_finishing = true;

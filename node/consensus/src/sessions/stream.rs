@@ -18,12 +18,8 @@ use std::time::Duration;
 
 use imbl::OrdMap;
 use pando_node_host::transport::IncomingStream;
-use pando_protocol::added::{
-    ARCHITECTURES, CONFINEMENT_KNOWN, FINISHING, KNOWN_SESSIONS, LIMITS_KNOWN, NODE_KNOWS, SERVICES, STORED_LEASES,
-    SUSPECT_NODES,
-};
+use pando_protocol::added::OLDEST_LIVE_RULES;
 use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
-use pando_protocol::client::quic::Purpose;
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use pando_protocol::ids::{Incarnation, NodeName, SessionId};
 use pando_protocol::mail::Settlement;
@@ -51,8 +47,6 @@ const MESSAGES_WAITING: usize = 64;
 /// The leader closes a node's stream if the node reads nothing for this long. The node then connects again, and the
 /// leader resends what it has missed.
 const WRITE_LIMIT: Duration = Duration::from_secs(5);
-/// A node that knows this version of the rules can read the message with the revoked nodes.
-const REVOKED_NODES_SINCE: u32 = 8;
 
 type ProposalReply = oneshot::Receiver<Result<Outcome, NotProposed>>;
 
@@ -67,24 +61,17 @@ pub async fn serve(stream: IncomingStream, control: Control, lease_task: LeaseTa
         reader,
         writer,
         channel,
-        purpose,
         ..
     } = stream;
     writer.rank(channel);
-    if writer.is_for_version_1() {
-        control
-            .builds
-            .note(&node, pando_node_host::builds::of_protocol_1(purpose.is_some()));
-    }
     let (incoming, messages) = mpsc::channel(MESSAGES_WAITING);
     let (outgoing, to_write) = mpsc::channel(if channel == Channel::Mail { 1 } else { MESSAGES_WAITING });
-    let takes_changes = purpose.is_some_and(Purpose::is_urgent);
     let serving = async {
         let node = node.clone();
         match channel {
             Channel::Lease => beats::serve(node, messages, outgoing, control, lease_task).await,
             Channel::Mail => deliveries::serve(node, messages, outgoing, control).await,
-            _ => serve_session(node, takes_changes, messages, outgoing, control, lease_task).await,
+            _ => serve_session(node, messages, outgoing, control, lease_task).await,
         }
     };
     tokio::select! {
@@ -159,11 +146,9 @@ pub async fn write(mut writer: FrameWriter, mut to_write: mpsc::Receiver<LeaderW
 }
 
 /// Handles the requests for a session and the reports of `node`, and sends it the children to run. It returns when a
-/// channel closes or Raft stops. `takes_changes` is false for a node of the first release, which needs the whole list
-/// of children each time instead of only the changes.
+/// channel closes or Raft stops.
 pub async fn serve_session(
     node: NodeName,
-    takes_changes: bool,
     messages: mpsc::Receiver<RunnerWord>,
     outgoing: mpsc::Sender<LeaderWord>,
     control: Control,
@@ -176,14 +161,13 @@ pub async fn serve_session(
         lease_task,
         outgoing,
         session: None,
-        takes_changes,
         sent: None,
         sent_members: None,
         sent_rules: None,
         sent_lease: None,
         sent_revoked: OrdMap::new(),
         twin_refusals: None,
-        rules: None,
+        rules: 0,
         enforces: None,
         recorded: None,
         pending_grant: None,
@@ -203,7 +187,6 @@ struct SessionStream {
     outgoing: mpsc::Sender<LeaderWord>,
     /// The session that this stream is for, once it is known.
     session: Option<SessionId>,
-    takes_changes: bool,
     /// The children that the node was last told to run.
     sent: Option<SentAssignments>,
     /// The period of leadership (epoch) in which the node was last sent the list of Raft members, and the log index of
@@ -219,14 +202,12 @@ struct SessionStream {
     /// name.
     twin_refusals: Option<(Instant, Instant)>,
     routes: RouteFeed,
-    /// The newest version of the state machine's rules that the node knows. It is `None` until the node has reported
-    /// it.
-    rules: Option<u32>,
+    /// The newest version of the state machine's rules that the node knows. Its first message reports it.
+    rules: u32,
     /// The resource limits that the node can enforce on its children.
     enforces: Option<Arc<Enforcement>>,
-    /// The session, the period of leadership and the cluster's version of the rules for which `record_version` last
-    /// ran. That method stores the node's version in the log, and needs to run again only if one of the three changes.
-    recorded: Option<(SessionId, u64, u32)>,
+    /// The session and the period of leadership for which `record_version` last ran.
+    recorded: Option<(SessionId, u64)>,
     /// The node's request for a session, while it waits for a majority to confirm that this voter still leads.
     pending_grant: Option<PendingGrant>,
     /// When the node's newest request for a session first arrived. The node repeats the request until it is answered,
@@ -317,13 +298,22 @@ impl SessionStream {
                 Ok(()) = changes.changed() => [self.next_desired_state(), None],
                 () = self.routes.ready(), if sends_routes => [None, None],
             };
+            if self.rules < OLDEST_LIVE_RULES {
+                // Such a node could not read the other messages.
+                if let [Some(refusal), _] = answers
+                    && self.outgoing.send(refusal).await.is_err()
+                {
+                    return;
+                }
+                continue;
+            }
             self.record_version().await;
             let settings = [
                 self.next_members(),
                 self.next_rules(),
                 self.next_revoked(),
                 self.next_lease(),
-                self.next_finishing(),
+                self.sent.as_mut().and_then(SentAssignments::next_finishing),
             ];
             for answer in settings
                 .into_iter()
@@ -350,6 +340,18 @@ impl SessionStream {
                     why,
                 });
             }
+            RunnerWord::Ask(request) if self.rules < OLDEST_LIVE_RULES => {
+                let why = format!(
+                    "{} runs a release before 0.10, which is too old for this cluster: install the cluster's release \
+                     on its machine, and restart it",
+                    self.node
+                );
+                return led.map(|_| LeaderWord::Refused {
+                    nonce: request.nonce,
+                    why,
+                });
+            }
+            RunnerWord::Holds { .. } | RunnerWord::Observe { .. } if self.rules < OLDEST_LIVE_RULES => {}
             RunnerWord::Ask(request) if led.is_some() => self.handle_session_request(request).await,
             RunnerWord::Ask(_) => return self.name_other_voters(),
             // Remember the session even on a follower. If it becomes the leader, it can then tell the node at once
@@ -367,7 +369,7 @@ impl SessionStream {
                 }
             }
             RunnerWord::Build(build) => {
-                self.rules = Some(build.rules);
+                self.rules = build.rules;
                 self.enforces.clone_from(&build.enforces);
                 self.control.builds.note(&self.node, build);
             }
@@ -378,23 +380,17 @@ impl SessionStream {
     }
 
     /// Writes to the log which version of the state machine's rules the node knows, and which resource limits it can
-    /// enforce, unless the state already has both. They are missing if the session was granted before the cluster was
-    /// upgraded.
+    /// enforce, unless the state already has both. They change if the node is upgraded in place.
     async fn record_version(&mut self) {
-        let (Some(rules), Some(session), Some(epoch)) = (self.rules, self.session, self.control.leader_epoch()) else {
+        let (Some(session), Some(epoch)) = (self.session, self.control.leader_epoch()) else {
             return;
         };
-        let in_force = self.control.published.borrow().cluster.head.rules;
-        if self.recorded == Some((session, epoch, in_force)) {
+        if self.recorded.replace((session, epoch)) == Some((session, epoch)) {
             return;
         }
         let cluster = self.control.cluster();
-        if cluster.head.rules < NODE_KNOWS.since {
-            return;
-        }
-        // This function runs again after the rules are raised, and records the rest then.
-        let enforces = self.enforces_under(in_force);
-        self.recorded = Some((session, epoch, in_force));
+        let rules = self.rules;
+        let enforces = self.enforces.clone();
         if cluster
             .nodes
             .get(&self.node)
@@ -416,23 +412,6 @@ impl SessionStream {
                     .await,
             );
         }
-    }
-
-    /// What the node can enforce, without the parts that these rules are too old to store.
-    fn enforces_under(&self, rules: u32) -> Option<Arc<Enforcement>> {
-        if rules < LIMITS_KNOWN.since {
-            return None;
-        }
-        let mut enforces = self.enforces.clone()?;
-        if rules < ARCHITECTURES.since {
-            Arc::make_mut(&mut enforces).architecture = None;
-        }
-        if rules < CONFINEMENT_KNOWN.since {
-            let older = Arc::make_mut(&mut enforces);
-            older.abilities.confine = false;
-            older.confinement = None;
-        }
-        Some(enforces)
     }
 
     /// Handles a node's request for a session. The request waits until a majority confirms that this voter leads, and a
@@ -494,19 +473,10 @@ impl SessionStream {
         if !request.proven_over.is_empty() {
             self.control.note_lease(self.lease_task.lease).await;
         }
-        let in_force = self.control.published.borrow().cluster.head.rules;
-        let known_rules = if in_force >= KNOWN_SESSIONS.since {
-            self.rules
-        } else {
-            None
-        };
-        let command = match known_rules {
-            Some(rules) => Command::GrantKnownSession {
-                request,
-                rules,
-                enforces: self.enforces_under(in_force),
-            },
-            None => Command::GrantSession(request),
+        let command = Command::GrantKnownSession {
+            request,
+            rules: self.rules,
+            enforces: self.enforces.clone(),
         };
         debug_assert!(
             !self
@@ -533,7 +503,7 @@ impl SessionStream {
         if is_certain {
             self.control.twins.note(&self.node, &request.address, request.pid);
         }
-        match is_certain && self.knows_suspect_nodes() {
+        match is_certain {
             true => LeaderWord::Twin { why },
             false => LeaderWord::Refused {
                 nonce: request.nonce,
@@ -542,18 +512,13 @@ impl SessionStream {
         }
     }
 
-    fn knows_suspect_nodes(&self) -> bool {
-        self.rules >= Some(SUSPECT_NODES.since)
-    }
-
-    /// The message with the cluster's version of the rules, if this leader has not sent it yet. A node needs it before
-    /// it may give a run back.
+    /// The message with the cluster's version of the rules, if this leader has not sent it yet.
     fn next_rules(&mut self) -> Option<LeaderWord> {
-        if !self.knows_suspect_nodes() {
-            return None;
-        }
         let epoch = self.control.leader_epoch()?;
         let rules = self.control.published.borrow().cluster.head.rules;
+        if rules < OLDEST_LIVE_RULES {
+            return None; // This leader is about to raise them.
+        }
         (self.sent_rules.replace((epoch, rules)) != self.sent_rules).then_some(LeaderWord::Rules(rules))
     }
 
@@ -561,23 +526,12 @@ impl SessionStream {
     /// also tells a node without a session how rarely to ask and dial.
     fn next_lease(&mut self) -> Option<LeaderWord> {
         let published = self.control.published.borrow();
-        let head = &published.cluster.head;
         let index = published.applied?.index;
-        if self.rules?.min(head.rules) < STORED_LEASES.since {
-            return None;
-        }
-        let lease = head.grown_lease;
+        let lease = published.cluster.head.grown_lease;
         (self.sent_lease.replace(lease) != Some(lease)).then_some(LeaderWord::LeaseAdvice { index, lease })
     }
 
-    /// The workers that may finish their messages, if the newest list of children has changed that.
-    fn next_finishing(&mut self) -> Option<LeaderWord> {
-        let in_force = self.control.published.borrow().cluster.head.rules;
-        let is_understood = self.rules.is_some_and(|rules| rules.min(in_force) >= FINISHING.since);
-        self.sent.as_mut()?.next_finishing(is_understood)
-    }
-
-    /// The message for a grant. Only a node that knows stored leases gets a session with one.
+    /// The message for a grant.
     fn announce_grant(&self, nonce: u64, session: SessionId) -> LeaderWord {
         let stored = self
             .control
@@ -597,7 +551,7 @@ impl SessionStream {
     fn next_revoked(&mut self) -> Option<LeaderWord> {
         let published = self.control.published.borrow();
         let revoked = &published.cluster.head.revoked_nodes;
-        if self.rules < Some(REVOKED_NODES_SINCE) || *revoked == self.sent_revoked {
+        if *revoked == self.sent_revoked {
             return None;
         }
         let index = published.applied?.index;
@@ -734,7 +688,7 @@ impl SessionStream {
             (ProposedMessage::Observation { session, sequence, .. }, Err(Rejection::OutOfOrder { got, expected })) => {
                 self.failed(sequence);
                 [
-                    self.knows_suspect_nodes().then_some(LeaderWord::Lacks {
+                    Some(LeaderWord::Lacks {
                         session,
                         refused: got,
                         expected,
@@ -805,13 +759,13 @@ impl SessionStream {
         };
         self.sent.take_if(|sent| sent.under != (session, epoch));
         self.sent
-            .get_or_insert_with(|| SentAssignments::nothing((session, epoch), self.takes_changes))
+            .get_or_insert_with(|| SentAssignments::nothing((session, epoch)))
             .next(&self.node, &cluster, index)
     }
 
-    /// Whether this voter leads, and the connected node is new enough to decode routing tables.
+    /// Whether this voter leads, and the node is new enough for this cluster.
     fn sends_routes(&self) -> bool {
-        self.rules >= Some(SERVICES.since) && self.control.leads()
+        self.rules >= OLDEST_LIVE_RULES && self.control.leads()
     }
 
     /// The message with the services' routing table, if the table has changed and this node's time to get it has come.
@@ -819,11 +773,7 @@ impl SessionStream {
         if !self.sends_routes() {
             return None;
         }
-        let routes = self.routes.take()?;
-        Some(match self.rules? >= pando_protocol::added::SERVICE_TERMS.since {
-            true => LeaderWord::Routing(routes),
-            false => LeaderWord::Routes(routes.without_terms().into()),
-        })
+        self.routes.take().map(LeaderWord::Routing)
     }
 
     /// The message with the members of the Raft group, if they have changed since this leader last sent them. A node

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pando_protocol::added::SUSPECT_NODES;
 use pando_protocol::ids::{NodeName, Path};
 use pando_supervision::Command;
 use tokio::time::Instant;
@@ -38,9 +37,6 @@ async fn penalize_disks(
     troubles: &Troubles,
     penalized: &mut BTreeMap<(NodeName, Option<Path>), Instant>,
 ) {
-    if control.published.borrow().cluster.head.rules < SUSPECT_NODES.since {
-        return;
-    }
     penalized.retain(|_, at| at.elapsed() < PENALIZE_EVERY);
     for trouble in troubles.all() {
         let is_of_disk = matches!(

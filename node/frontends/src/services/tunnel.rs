@@ -65,7 +65,7 @@ pub async fn accept(
 }
 
 /// Asks the other node to connect to a port of a run. Returns whether it did. The addresses of the client follow the name
-/// of the port after a blank. An older node then finds no port of that name, and takes the one that the run serves.
+/// of the port after a blank.
 pub async fn request(
     tunnel: &mut Tunnel,
     run: Incarnation,

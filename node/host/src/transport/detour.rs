@@ -47,7 +47,7 @@ pub enum Hop {
 
 /// Opens a stream to `voter` through the voter `via`, which has a name and an address.
 ///
-/// This fails if a hop does not work within `limit`, or if one of the voters is too old to forward streams.
+/// This fails if a hop does not work within `limit`.
 pub async fn open(
     peers: &Peers,
     (via, address): (&NodeName, &str),
@@ -119,7 +119,7 @@ pub async fn serve(
 
 async fn copy(mut reader: FrameReader, mut writer: FrameWriter) -> Result<(), FrameError> {
     while let Some(piece) = reader.next_bytes().await? {
-        writer.send_unchanged(&piece).await?;
+        writer.send_frames(&piece).await?;
     }
     writer.finish();
     Ok(())

@@ -6,8 +6,7 @@
 //!                 ◄═ newer handshakes ═►                  until both nodes have a cluster id
 //! ```
 //!
-//! The dialling node opens no other stream before the answer arrives. A build without cluster ids treats the mark as an
-//! unknown channel and ends the stream. The connection then works without this check.
+//! The dialling node opens no other stream before the answer arrives.
 
 use std::time::Duration;
 
@@ -32,7 +31,7 @@ const CLOSE_DELAY: Duration = Duration::from_secs(1);
 /// The cluster that the dialling side of a connection has named.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum PeerCluster {
-    /// The peer has named no cluster. It is a client, or a node of a build without cluster ids.
+    /// The peer has named no cluster. It is a client.
     #[default]
     Nothing,
     Cluster(Option<ClusterId>),
@@ -42,7 +41,7 @@ pub(super) enum PeerCluster {
 /// Keeps the other node informed until both have a cluster id. Dropping it lets an unused connection close.
 pub(super) type Updates = AbortOnDropHandle<()>;
 
-/// Exchanges handshakes with the node that was dialled. Returns `None` if its build has no cluster ids. Fails if the
+/// Exchanges handshakes with the node that was dialled. Returns `None` if it has refused the connection. Fails if the
 /// node belongs to another cluster or does not answer.
 pub(super) async fn initiate(
     cluster_id_check: &ClusterIdCheck,
@@ -53,7 +52,7 @@ pub(super) async fn initiate(
     let stream = (FrameWriter::on(connection, send), FrameReader::new(receive));
     let mut exchange = IdExchange::new(cluster_id_check, ends, stream);
     let answer = timeout(LIMIT, async {
-        _ = exchange.writer.send_unchanged(&[MARK]).await;
+        _ = exchange.writer.send_frames(&[MARK]).await;
         exchange.send_if_changed().await;
         exchange.reader.next::<Handshake>().await
     });
@@ -62,7 +61,7 @@ pub(super) async fn initiate(
         // Callers learn of a refusal from the connection itself.
         (_, Some(lost)) if quic::is_refusal(&lost) => return Ok(None),
         (_, Some(lost)) => return Err(quic::describe(&lost)),
-        (Ok(Ok(None)), None) => return Ok(None),
+        (Ok(Ok(None)), None) => return Err("it does not name its cluster: it is stopping, or needs an upgrade".into()),
         (Ok(Err(error)), None) => return Err(error.to_string()),
         (Err(_), None) => return Err(format!("it did not name its cluster within {LIMIT:?}")),
     };

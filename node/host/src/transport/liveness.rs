@@ -522,9 +522,7 @@ mod tests {
         })
         .await;
         assert!(
-            accepted.contains(
-                "the connecting side speaks pando/3, the accepting side speaks pando/2 or pando/1; run the same"
-            ),
+            accepted.contains("the connecting side speaks pando/3, the accepting side speaks pando/2; run the same"),
             "{accepted}"
         );
 
@@ -536,7 +534,7 @@ mod tests {
         })
         .await;
         assert!(
-            connected.contains("another version of the protocol than pando/2 or pando/1: run the same"),
+            connected.contains("another version of the protocol than pando/2: run the same"),
             "{connected}"
         );
     }

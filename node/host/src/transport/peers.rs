@@ -227,17 +227,6 @@ impl Peers {
     ) -> io::Result<(FrameWriter, FrameReader)> {
         let end = Instant::now() + limit;
         let connection = self.connection(lane, name, address, limit).await?;
-        if matches!(
-            channel,
-            Channel::Session | Channel::Lease | Channel::Mail | Channel::Forward
-        ) && self.is_too_old_to_vote(lane, name)
-        {
-            return Err(refused(
-                name,
-                address,
-                "its build has no cluster id, so it is not a voter of this cluster",
-            ));
-        }
         let opened = timeout_at(end, frames::open(&connection, channel)).await;
         Ok(opened.map_err(|_| late(name, address, limit))??)
     }
@@ -304,13 +293,6 @@ impl Peers {
                 quic::close(&connection, CloseCode::Stopping, "this node is stopping");
             }
         }
-    }
-
-    /// All voters of a cluster with an id take part in the exchange of ids. An older build may have founded a second
-    /// cluster.
-    fn is_too_old_to_vote(&self, lane: Lane, name: &NodeName) -> bool {
-        let is_old = |slot: &Slot| matches!(slot.state, DialState::Up(_)) && slot.id_updates.is_none();
-        self.cluster_id_check().id().is_some() && self.slots().get(&(lane, name.clone())).is_some_and(is_old)
     }
 
     /// Takes a step under the lock, so that two callers never begin two dials.

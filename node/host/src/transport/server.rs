@@ -36,8 +36,8 @@ pub struct IncomingStream {
     pub peer: PeerName,
     /// The channel of the stream.
     pub channel: Channel,
-    /// The purpose that the peer stated for its connection. It is `None` if the peer is of the first release.
-    pub purpose: Option<Purpose>,
+    /// The purpose that the peer stated for its connection.
+    pub purpose: Purpose,
     /// Reads the frames from the peer.
     pub reader: FrameReader,
     /// Writes frames to the peer.
@@ -92,7 +92,7 @@ pub async fn serve(
             continue;
         };
         let purpose = Purpose::of(&incoming);
-        let wait = if purpose == Some(Purpose::Session) {
+        let wait = if purpose == Purpose::Session {
             pacer.take(Instant::now())
         } else {
             Some(Duration::ZERO)
@@ -104,7 +104,7 @@ pub async fn serve(
         };
         let span = debug_span!("connection", peer = %incoming.remote_address());
         // Quinn drives a connection on the runtime that accepts it.
-        let is_urgent = purpose.is_some_and(Purpose::is_urgent);
+        let is_urgent = purpose.is_urgent();
         let threads = if is_urgent {
             Handle::current()
         } else {
@@ -135,7 +135,7 @@ struct Server<S> {
 /// The other side of a connection.
 struct Caller {
     peer: PeerName,
-    purpose: Option<Purpose>,
+    purpose: Purpose,
     connection: Connection,
     peer_cluster: watch::Sender<PeerCluster>,
 }
@@ -153,7 +153,7 @@ impl<S: Streams> Server<S> {
             keep_alive: MAX_STORED_LEASE,
             ..self.tuning
         };
-        let tuning = if purpose == Some(Purpose::Session) {
+        let tuning = if purpose == Purpose::Session {
             &of_session
         } else {
             &self.tuning
@@ -270,11 +270,11 @@ async fn handshake(incoming: Incoming, identity: &Identity, tuning: &Tuning) -> 
 }
 
 /// Returns the peer's name if the peer may connect. Otherwise this closes the connection with the reason.
-fn authenticate(connection: &Connection, purpose: Option<Purpose>, cluster: &str) -> Option<PeerName> {
+fn authenticate(connection: &Connection, purpose: Purpose, cluster: &str) -> Option<PeerName> {
     let named = PeerName::of(connection);
     let reason = match (quic::other_version(connection), &named) {
         (Some(versions), _) => versions,
-        (None, Ok(peer)) if peer.node().is_none() && purpose.is_some_and(Purpose::is_urgent) => {
+        (None, Ok(peer)) if peer.node().is_none() && purpose.is_urgent() => {
             "this kind of connection needs a certificate with the role node".to_owned()
         }
         (None, Ok(peer)) if peer.cluster == cluster => return named.ok(),
@@ -386,13 +386,13 @@ mod tests {
         assert!(quic::is_refusal(&closed), "{closed}");
         assert!(
             told.contains(
-                "the connecting side speaks pando/3, the accepting side speaks pando/2 or pando/1; run the same version"
+                "the connecting side speaks pando/3, the accepting side speaks pando/2; run the same version"
             ),
             "{told}"
         );
         let unheard_of = dial("pando/300").await.unwrap_err().to_string();
         assert!(
-            unheard_of.contains("another version of the protocol than pando/2 or pando/1: run the same"),
+            unheard_of.contains("another version of the protocol than pando/2: run the same"),
             "{unheard_of}"
         );
         assert!(node.streams.try_recv().is_err());

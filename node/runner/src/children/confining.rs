@@ -12,8 +12,6 @@ pub struct Confining {
     pub report: NodeConfinement,
     /// The paths that the node hides. They are absolute, and contain no link.
     pub hidden: Vec<PathBuf>,
-    /// Whether the guard is of release 0.8 or 0.9, and so knows no confinement.
-    pub has_old_guard: bool,
 }
 
 impl Confining {

@@ -1,11 +1,10 @@
 //! Makes the home folder and the temporary folder of a run whose spec has the key `confine`.
 //!
-//! The node makes both, because an old guard cannot. A run also starts if they cannot be made, so that a full or frozen
-//! disk keeps no child down.
+//! A run also starts if they cannot be made, so that a full or frozen disk keeps no child down.
 
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -45,7 +44,6 @@ pub struct PrivateFolders {
     /// The name that the run may take in `/tmp`.
     outside: PathBuf,
     has_other_user: bool,
-    has_old_guard: bool,
 }
 
 impl PrivateFolders {
@@ -58,7 +56,6 @@ impl PrivateFolders {
             needs_temporary: !spec.sets_variable("TMPDIR"),
             outside: folders.name_in_tmp(run),
             has_other_user: node.account_of(spec).is_some(),
-            has_old_guard: node.has_old_guard,
         }
     }
 
@@ -98,7 +95,6 @@ impl PrivateFolders {
         let name = own_folder::temporary_name(self.run);
         open_own_folder(&self.work, &name)?;
         let path = self.work.join(name);
-        self.open_for_user(&path)?;
         let mut short_path = path.clone();
         if path.as_os_str().len() > LONGEST_TMPDIR && symlink(&path, &self.outside).is_ok() {
             short_path.clone_from(&self.outside);
@@ -123,19 +119,9 @@ impl PrivateFolders {
     )]
     fn make_in_tmp(&self) -> io::Result<TemporaryFolder> {
         DirBuilder::new().mode(0o700).create(&self.outside)?;
-        self.open_for_user(&self.outside)?;
         Ok(TemporaryFolder {
             path: self.outside.clone(),
             short_path: self.outside.clone(),
         })
-    }
-
-    /// An old guard does not give the folder to the child's user, so it gets the mode of `/tmp` instead.
-    #[expect(clippy::disallowed_methods, reason = "on the disk threads")]
-    fn open_for_user(&self, folder: &Path) -> io::Result<()> {
-        if self.has_other_user && self.has_old_guard {
-            fs::set_permissions(folder, Permissions::from_mode(0o1777))?;
-        }
-        Ok(())
     }
 }

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pando_protocol::added::SUSPECT_NODES;
 use pando_protocol::ids::{Incarnation, Path};
 use pando_protocol::session::{Desired, Observation};
 use pando_supervision::desired::Local;
@@ -38,11 +37,7 @@ impl<P: Processes> Runner<P> {
         let SessionState::Held(session) = &mut self.state else {
             return;
         };
-        let obstacle = if self.rules >= SUSPECT_NODES.since && session.leaving.is_none() {
-            obstacle
-        } else {
-            None
-        };
+        let obstacle = if session.leaving.is_none() { obstacle } else { None };
         let Some(why) = obstacle else {
             if !session.given_back.0.is_empty() && session.runs.unstarted().next().is_none() {
                 session.given_back.0.clear();
@@ -96,9 +91,7 @@ impl<P: Processes> Runner<P> {
 
     /// Gives back a run whose reaper came too late to start it. The report that it never started follows.
     pub(super) fn give_back_starved_run(&mut self, incarnation: Incarnation) {
-        if self.rules >= SUSPECT_NODES.since {
-            self.runs().withdraw(incarnation, "its machine is too busy");
-        }
+        self.runs().withdraw(incarnation, "its machine is too busy");
     }
 
     /// What may keep this node from starting runs. A download that takes long is no obstacle.

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_node_guard::BootTime;
-use pando_protocol::added::HANDOVER;
 use pando_protocol::fixed_texts::FROZEN;
 use pando_protocol::handover::{HANDOVER_LEASE, HandoverStage};
 use pando_protocol::ids::{Incarnation, SessionId};
@@ -156,11 +155,6 @@ impl<P: Processes> Runner<P> {
                 .handover_control
                 .cancel("it has no session: try again when it is up");
         };
-        if self.rules < HANDOVER.since {
-            return self
-                .handover_control
-                .cancel("the cluster uses older rules: upgrade it with --restart");
-        }
         tracing::info!(%session, lease = ?HANDOVER_LEASE, "extending the lease for a handover");
         self.extend_lease(Some(HANDOVER_LEASE));
         self.enter(session, Step::ExtendingLease);
@@ -351,7 +345,7 @@ impl<P: Processes> Runner<P> {
         let mut session = HeldSession::begun(id, lease, SessionRuns::resume(saved.runs, self.facts.slots), None);
         session.outbox = Outbox::after(saved.last_report);
         session.is_known = saved.last_report > 0;
-        session.mail = SessionMail::after(saved.last_delivery, rules);
+        session.mail = SessionMail::after(saved.last_delivery);
         let running = session
             .runs
             .alive()

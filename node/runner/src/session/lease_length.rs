@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use pando_protocol::added::STORED_LEASES;
 use pando_protocol::session::Observation;
 
 use super::{LeaseTimes, Runner, SessionState};
@@ -10,7 +9,7 @@ use crate::messages::Processes;
 
 impl<P: Processes> Runner<P> {
     /// Asks for a lease of at least `length` for the current session, or returns to the usual lease with `None`. The
-    /// end of the lease shows when the extension holds. Under rules before version 8, it never does.
+    /// end of the lease shows when the extension holds.
     pub(super) fn extend_lease(&mut self, length: Option<Duration>) {
         if let SessionState::Held(session) = &mut self.state {
             session.lease.extend(length);
@@ -32,7 +31,7 @@ impl<P: Processes> Runner<P> {
             }
             session.lease.set_alone(self.voters.is_this_node_alone());
             // After its first report, the session ends only on proof. A restarted node takes that from the record.
-            let may_report = self.rules >= STORED_LEASES.since && self.record.is_saved() && session.leaving.is_none();
+            let may_report = self.record.is_saved() && session.leaving.is_none();
             if let Some(lease) = session.lease.due_report()
                 && may_report
             {

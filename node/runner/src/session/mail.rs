@@ -7,15 +7,13 @@
 use std::collections::VecDeque;
 
 use pando_node_guard::BootTime;
-use pando_protocol::added::{KEYS, UNIQUE_MESSAGES};
 use pando_protocol::ids::Incarnation;
-use pando_protocol::mail::{Hand, Settlement, Word};
+use pando_protocol::mail::{Hand, Settlement};
 use pando_protocol::session::Observation;
 
 use super::{HeldSession, Runner, SessionState};
 use crate::messages::{ChildOrder, Processes};
 use crate::voters::Voters;
-use crate::worker::state::shortened;
 
 /// The most message results that are sent to the leader in one batch.
 const BATCH: usize = 1_000;
@@ -45,17 +43,13 @@ pub(super) struct SessionMail {
     unconfirmed_bytes: usize,
     /// Whether reading from the workers is paused.
     holds_workers: bool,
-    /// The version of the cluster's replicated state machine, which decides what kinds of results the voters
-    /// understand. It is 0 until a leader has sent it, which leaders of old releases never do.
-    rules: u32,
 }
 
 impl SessionMail {
     /// Continues after the delivery `newest`, with no result left to report.
-    pub(super) fn after(newest: u64, rules: u32) -> Self {
+    pub(super) fn after(newest: u64) -> Self {
         Self {
             newest,
-            rules,
             ..Self::default()
         }
     }
@@ -68,12 +62,6 @@ impl SessionMail {
             is_fresh
         });
         hands
-    }
-
-    /// Stores the version of the cluster's state machine, unless a higher one is known. The version never falls, so a
-    /// lower value can only be an outdated message from a former leader.
-    pub(super) fn learn_rules(&mut self, rules: u32) {
-        self.rules = self.rules.max(rules);
     }
 
     /// The number of the newest delivery that has arrived.
@@ -110,17 +98,7 @@ impl SessionMail {
         self.holds_workers
     }
 
-    fn gather(&mut self, mut settlements: Vec<Settlement>) {
-        if self.rules < KEYS.since {
-            settlements
-                .iter_mut()
-                .for_each(|settlement| fit_to_old_rules(&mut settlement.word));
-        }
-        if self.rules < UNIQUE_MESSAGES.since {
-            settlements
-                .iter_mut()
-                .for_each(|settlement| refuse_unique_follow_ups(&mut settlement.word));
-        }
+    fn gather(&mut self, settlements: Vec<Settlement>) {
         self.bytes += settlements.iter().map(Settlement::weight).sum::<usize>();
         self.gathered.extend(settlements);
     }
@@ -142,41 +120,6 @@ impl SessionMail {
         }
         self.bytes -= bytes;
         batch
-    }
-}
-
-/// Replaces a worker's result with a plain failure if it uses a feature that voters of older releases cannot read, such
-/// as state, follow-up messages or a chosen retry delay.
-fn fit_to_old_rules(result: &mut Word) {
-    let error = match result {
-        Word::DoneWith(_) => {
-            format!(
-                "state and follow-ups need the rules of version {}: upgrade all nodes",
-                KEYS.since
-            )
-        }
-        Word::RetryAfter { error, .. } => {
-            format!(
-                "the usual delay applies, because a chosen one needs the rules of version {}; {error}",
-                KEYS.since
-            )
-        }
-        Word::Hung { error } => error.clone(),
-        Word::Done { .. } | Word::Failed { .. } | Word::Rejected { .. } | Word::Returned | Word::Untouched => return,
-    };
-    *result = Word::Failed {
-        error: shortened(error),
-    };
-}
-
-/// Replaces a worker's result with a failure if it has a unique follow-up, because older rules would ignore that flag.
-fn refuse_unique_follow_ups(result: &mut Word) {
-    if let Word::DoneWith(effects) = result
-        && effects.follow_ups.iter().any(|one| one.message.is_unique())
-    {
-        let since = UNIQUE_MESSAGES.since;
-        let error = format!("a unique follow-up needs the rules of version {since}: upgrade all voters");
-        *result = Word::Failed { error };
     }
 }
 
@@ -223,29 +166,5 @@ impl HeldSession {
         self.mail.last_batch = self.observe(voters, now, Observation::Settled(batch));
         self.mail.unconfirmed_batches.push_back((self.mail.last_batch, bytes));
         self.mail.unconfirmed_bytes += bytes;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use pando_protocol::keyed::{Effects, FollowUp};
-    use pando_protocol::mail::NewMessage;
-
-    use super::*;
-
-    #[test]
-    fn a_unique_follow_up_fails_its_attempt_until_the_rules_are_raised() {
-        let reported = |rules, message| {
-            let mut effects = Effects::default();
-            effects.follow_ups = vec![FollowUp::new("/t/m".parse().unwrap(), message)];
-            let word = Word::DoneWith(Box::new(effects));
-            let mut mail = SessionMail::after(0, rules);
-            mail.gather(vec![Settlement { hand: 1, word }]);
-            mail.take().remove(0).word
-        };
-        let keyed = || NewMessage::of("7").with_key("k");
-        assert!(matches!(reported(9, keyed().unique()), Word::Failed { error } if error.contains("version 10")));
-        assert!(matches!(reported(9, keyed()), Word::DoneWith(_)));
-        assert!(matches!(reported(10, keyed().unique()), Word::DoneWith(_)));
     }
 }

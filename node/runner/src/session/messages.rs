@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pando_node_guard::BootTime;
+use pando_protocol::added::{OLD_CLUSTER_ADVICE, OLDEST_LIVE_RULES};
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::{LeaderWord, Observation, RunnerWord};
 
@@ -94,6 +95,12 @@ impl<P: Processes> Runner<P> {
             return Ok(());
         }
         if let LeaderWord::Rules(rules) = message {
+            if rules < OLDEST_LIVE_RULES && rules != self.rules {
+                tracing::error!(
+                    rules,
+                    "the leader runs a release before 0.10, and this node cannot work beside it: {OLD_CLUSTER_ADVICE}"
+                );
+            }
             self.rules = rules;
             // Each new leader sends this message, so it shows whom to ask.
             if let SessionState::Asking(asking) = &mut self.state {
@@ -110,11 +117,6 @@ impl<P: Processes> Runner<P> {
         }
         if let LeaderWord::RevokedNodes { index, until } = message {
             self.voters.learn_revoked(index, until);
-            return Ok(());
-        }
-        if let LeaderWord::Routes(routes) = message {
-            self.voters
-                .learn_routes(pando_protocol::service::RoutingTable::new((*routes).clone()).into());
             return Ok(());
         }
         if let LeaderWord::Routing(routes) = message {
@@ -214,7 +216,6 @@ impl<P: Processes> Runner<P> {
             } if id == session.id => {
                 session.finishing.learn(index, runs, &self.processes);
             }
-            LeaderWord::Rules(rules) => session.mail.learn_rules(rules),
             LeaderWord::Answer { .. }
             | LeaderWord::Applied { .. }
             | LeaderWord::Over { .. }
@@ -231,6 +232,7 @@ impl<P: Processes> Runner<P> {
             | LeaderWord::Twin { .. }
             | LeaderWord::Members(_)
             | LeaderWord::RevokedNodes { .. }
+            | LeaderWord::Rules(_)
             | LeaderWord::Routes(_)
             | LeaderWord::Routing(_) => {}
         }

@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pando_protocol::added::UNPROVEN_SESSIONS;
 use pando_protocol::ids::SessionId;
 use pando_protocol::session::{NodeRole, Observation, RunnerWord};
 
@@ -125,7 +124,7 @@ impl<P: Processes> Runner<P> {
         let SessionState::Held(session) = &mut self.state else {
             return;
         };
-        let may_report = self.rules >= UNPROVEN_SESSIONS.since && self.record.is_saved() && session.leaving.is_none();
+        let may_report = self.record.is_saved() && session.leaving.is_none();
         if session.has_reported_unproven || !may_report {
             return;
         }

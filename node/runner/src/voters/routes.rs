@@ -110,7 +110,7 @@ impl VoterLink {
                 .await?
             }
         };
-        if channel == Channel::Session && !writer.is_for_version_1() {
+        if channel == Channel::Session {
             writer.send(&RunnerWord::Build(self.build.clone())).await?;
         }
         Ok((writer, reader))

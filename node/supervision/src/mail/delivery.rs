@@ -9,7 +9,7 @@ use super::context::Mail;
 use super::rate::has_turn;
 use super::{Delivery, Mailbox, State, Worker, WorkerRun};
 use crate::state::cluster::Cluster;
-use crate::versions::{CHECK_NODE_BEFORE_TRIAL, MARK_REDELIVERIES, MESSAGE_KEYS, TRIAL_FREES_OTHER_MAILBOXES};
+use crate::versions::{MESSAGE_KEYS, TRIAL_FREES_OTHER_MAILBOXES};
 
 impl Mail<'_> {
     /// Delivers as many messages of a mailbox as possible. Returns `true` if it stopped early because one command may
@@ -205,7 +205,7 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
             .failure_record
             .as_ref()
             .is_some_and(|failure_record| failure_record.delivered || failure_record.life > 1);
-        if was_held && cluster.follows(MARK_REDELIVERIES) {
+        if was_held {
             headers.insert(REDELIVERED.into(), "true".into());
         } else {
             headers.remove(REDELIVERED);
@@ -223,8 +223,7 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
             payload: known.content.payload.clone(),
         };
         // If the node does not have a cancelled message yet, it gets a node check instead, which it returns at once.
-        let is_withheld = known.is_cancelled() && cluster.nodes[node].knows(CHECK_NODE_BEFORE_TRIAL);
-        found.push(if *is_node_check || is_withheld {
+        found.push(if *is_node_check || known.is_cancelled() {
             hand.into_probe()
         } else {
             hand

@@ -28,7 +28,6 @@ use super::{Attempt, Chore, Content, DeadLetter, Mailbox, Message, Payer, Slowed
 use crate::state::cluster::{Cluster, Member};
 use crate::state::schedules::{NextTime, Schedule};
 use crate::state::text::{first_few, time_span};
-use crate::versions::PURGE_FREES_IDS;
 
 /// The most dead letters, messages or keys in one answer.
 pub const LETTERS_SHOWN: usize = 1_000;
@@ -437,11 +436,10 @@ pub fn message(cluster: &Cluster, of: &Path, id: &str) -> Result<MessageRow, Rej
             true,
         )),
     });
-    let purge_frees_ids = cluster.follows(PURGE_FREES_IDS);
     found.ok_or_else(|| match mailbox.ids.get(id) {
         // The id is still remembered, but its message is gone and is not a dead letter. So the message is done, because
         // a purge would have forgotten the id.
-        Some(number) if purge_frees_ids && !mailbox.dead.contains_key(number) => {
+        Some(number) if !mailbox.dead.contains_key(number) => {
             let why = format!("{FINISHED_MESSAGE} {id:?}: it is done, and its content is no longer kept");
             Rejection::WrongState { path: of.clone(), why }
         }

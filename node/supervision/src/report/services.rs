@@ -15,12 +15,6 @@ pub fn declared(cluster: &Cluster) -> impl Iterator<Item = &ServiceRoute> {
     cluster.index.ports.services()
 }
 
-/// Whether the service on this port has extra settings that nodes must apply, such as a list of allowed clients. A node
-/// that is too old to know these settings must not serve the port.
-pub fn has_binding_terms(cluster: &Cluster, port: u16) -> bool {
-    cluster.index.ports.terms().any(|(other, _)| *other == port)
-}
-
 /// The [`routes`] of all services, together with each service's settings for clients, such as who may connect.
 pub fn routing_table(cluster: &Cluster, index: u64) -> RoutingTable {
     let mut table = RoutingTable::new(routes(cluster, index));

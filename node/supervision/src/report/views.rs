@@ -24,7 +24,6 @@ use crate::state::cluster::{
 use crate::state::dependency_waits::DependencyStage;
 use crate::state::queries::is_meant_to_run;
 use crate::state::text::millis;
-use crate::versions::INDEXED_PLACEMENT;
 
 /// A child is *looping* once this many of its runs have ended in a row with the backoff at its cap.
 pub const LOOPING: u32 = 3;
@@ -182,7 +181,6 @@ fn workers<'c>(cluster: &'c Cluster, pool: &Path, count: usize) -> Vec<Option<(&
 /// properties can share a row.
 #[derive(PartialEq)]
 struct PlacementWait<'a> {
-    reason: Option<&'a str>,
     slots: u32,
     place: &'a Place,
     abilities: NodeAbilities,
@@ -208,12 +206,8 @@ impl<'a> PlacementWait<'a> {
         if !is_plain {
             return None;
         }
-        let reason = pending.waits_for.as_deref()?;
-        // Siblings share a row of the report only if they wait for the same reason. If reports compute that from the
-        // other fields, the stored reason may be outdated, and is not compared.
-        let reason = (!cluster.follows(INDEXED_PLACEMENT)).then_some(reason);
+        pending.waits_for.as_ref()?;
         Some(Self {
-            reason,
             slots: spec.slots,
             place: &spec.place,
             abilities: spec.needed_abilities(),

@@ -32,7 +32,6 @@ use crate::state::text::time_span;
 use crate::state::transition::Transition;
 use crate::state::turns::{awaited_files, own_obstacle};
 use crate::tree::stopping::first_to_stop;
-use crate::versions::INDEXED_PLACEMENT;
 
 /// Caches the reasons for waiting during one report, so that they are computed once for a group and not for each run.
 #[derive(Default)]
@@ -176,12 +175,8 @@ pub(crate) struct Reasons {
 
 impl Reasons {
     /// Why the member at `path`, or the group that it starts with, cannot be placed now. `stored` is the reason that
-    /// was last recorded in the state. It is returned unchanged if the member still waits for a delay to end, or if the
-    /// cluster lacks [`INDEXED_PLACEMENT`].
+    /// was last recorded in the state. It is returned unchanged if the member still waits for a delay to end.
     pub fn current(&mut self, cluster: &Cluster, path: &Path, stored: &str) -> String {
-        if !cluster.follows(INDEXED_PLACEMENT) {
-            return stored.to_owned();
-        }
         let waiter = upwards(path).find_map(|at| Some((cluster.pending_at(&at)?.not_before, at)));
         let waiter = waiter.filter(|(not_before, _)| *not_before <= cluster.head.now);
         let Some((_, path)) = waiter else {

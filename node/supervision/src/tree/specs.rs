@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::added::{self, Feature};
 use pando_protocol::ids::{ChildId, Path, TreeName};
 use pando_protocol::mail::Leftover;
+use pando_protocol::mail::MAX_MAIL_BYTES;
 use pando_protocol::message::{Difference, DifferenceKind};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{Backoff, ChildSpec, Pool, ProcessSpec, Restart, SupervisorSpec, TreeSpec, Work};
@@ -811,15 +811,29 @@ fn new_process(spec: &Arc<ProcessSpec>) -> Process {
     }
 }
 
+/// Names the first value of a spec that older rules refuse, although they know its key.
+fn wider_value(spec: &TreeSpec) -> Option<&'static str> {
+    spec.children().into_iter().find_map(|(_, child)| {
+        let (Work::Process(process) | Work::Pool(Pool { process, .. })) = &child.work else {
+            return None;
+        };
+        if process.on_every_node && process.cron().is_some() {
+            return Some("a cron job on every node");
+        }
+        let mailbox = process.mailbox.as_ref()?;
+        (mailbox.max_bytes > MAX_MAIL_BYTES).then_some("a capacity of mailboxes above 512MiB")
+    })
+}
+
 /// Refuses a spec with mailboxes, pools or newer values if the cluster still follows a rules version that lacks them.
 fn refuse_before_its_rules(cluster: &Cluster, spec: &TreeSpec) -> Result<(), Rejection> {
     let current = cluster.head.rules;
     if !cluster.follows(WIDER_SPEC_VALUES)
-        && let Some(Feature { since, name }) = added::of_values(spec)
+        && let Some(name) = wider_value(spec)
     {
         return Err(Rejection::RulesTooOld {
             what: name.into(),
-            needed: since,
+            needed: WIDER_SPEC_VALUES.version(),
             current,
             too_old: Vec::new(),
         });

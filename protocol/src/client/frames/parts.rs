@@ -6,8 +6,7 @@
 //! ```
 //!
 //! A large answer is split into frames that begin with the byte `MORE` or `LAST`, where an ordinary frame has the
-//! codec's version byte. A client of the first release reads that byte as an unknown version, and reports a version
-//! mismatch. A node that relays the answer can pass these frames on like any others.
+//! codec's version byte.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -19,9 +18,6 @@ impl FrameWriter {
     /// Writes an encoded answer without copying it, in several frames if it is too large for one. This waits while the
     /// other side does not read, so call it with a timeout.
     pub async fn send_answer(&mut self, mut body: Bytes) -> Result<(), FrameError> {
-        if self.is_for_version_1 && body.first() == Some(&codec::EXTENDED_VERSION) {
-            body = codec::to_version_1(&body)?.into();
-        }
         if body.len() <= FRAME_LIMIT {
             return self.send_piece(&[], body).await;
         }

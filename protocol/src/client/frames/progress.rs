@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
-use super::{FrameError, FrameReader, FrameWriter, encode_question, send_question};
+use super::{FrameError, FrameReader, FrameWriter, send_question};
 use crate::types::message::Channel;
 
 /// A transfer counts as making progress each time this many bytes have moved. Keep-alives and lease renewals are
@@ -125,7 +125,7 @@ pub async fn call<A: DeserializeOwned>(
     question: &impl Serialize,
     silence: Duration,
 ) -> Result<A, FrameError> {
-    let question = encode_question(connection, question)?;
+    let question = crate::types::codec::frame(question)?;
     let is_large = question.len() > PROGRESS_BYTES;
     let sending = send_question(connection, channel, question);
     let mut reader = if is_large {

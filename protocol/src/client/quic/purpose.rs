@@ -4,9 +4,6 @@
 //! A node needs the purpose to choose the thread for a connection, before the handshake begins. At that point it can
 //! read only the connection id that the dialling side picked, so the first bytes of that id carry the purpose.
 //!
-//! Pando's first release picks a fully random id, and ignores the purpose in the ids of others. A peer that states a
-//! purpose is therefore newer than that release.
-//!
 //! A purpose grants no rights. The node checks it against the certificate after the handshake.
 
 use quinn::{ConnectionId, Incoming};
@@ -18,40 +15,29 @@ use quinn_proto::{ConnectionIdGenerator, RandomConnectionIdGenerator};
 pub enum Purpose {
     /// Requests of clients, also if a node passes them on.
     Requests = 1,
-    /// Traffic between nodes: Raft's log and votes, and forwarded streams. Older nodes also use it for their session.
+    /// Traffic between nodes: Raft's log and votes, and forwarded streams.
     Cluster = 2,
     /// Raft's heartbeats and nothing else.
     Heartbeats = 3,
     /// Large answers and log output that one node fetches from another for a client. The receiving node buffers little
     /// of each stream, because that client may read slowly.
     Bulk = 4,
-    /// The connection over which a node keeps its session with the cluster. A voter may have thousands of these. An
-    /// older voter treats this purpose as [`Self::Cluster`].
+    /// The connection over which a node keeps its session with the cluster. A voter may have thousands of these.
     Session = 5,
 }
 
 impl Purpose {
-    /// Only awaits `connecting`, and ignores the purpose. The method remains so that programs that call it still
-    /// compile.
-    pub async fn timing<T>(self, connecting: impl Future<Output = T>) -> T {
-        connecting.await
-    }
-
-    /// The purpose that the dialling side stated. It is `None` if that side runs Pando's first release, which states
-    /// none.
-    pub fn of(incoming: &Incoming) -> Option<Self> {
+    /// The purpose that the dialling side stated. A connection that states none is for requests.
+    pub fn of(incoming: &Incoming) -> Self {
         Self::in_id(&incoming.orig_dst_cid())
     }
 
-    fn in_id(id: &[u8]) -> Option<Self> {
-        let stated = id.strip_prefix(MARK).filter(|stated| !stated.is_empty())?;
-        let known = [Self::Session, Self::Cluster, Self::Heartbeats, Self::Bulk];
-        Some(
-            known
-                .into_iter()
-                .find(|known| stated.starts_with(&known.bytes()))
-                .unwrap_or(Self::Requests),
-        )
+    fn in_id(id: &[u8]) -> Self {
+        let stated = id.strip_prefix(MARK).unwrap_or_default();
+        [Self::Session, Self::Cluster, Self::Heartbeats, Self::Bulk]
+            .into_iter()
+            .find(|known| stated.starts_with(&known.bytes()))
+            .unwrap_or(Self::Requests)
     }
 
     /// Whether leases or leadership depend on such a connection.
@@ -66,8 +52,7 @@ impl Purpose {
         ConnectionId::new(&[&stated[..], &random].concat())
     }
 
-    /// The bytes that encode this purpose in a QUIC connection id. Older nodes do not know `Session`, and read only the
-    /// first byte. So the bytes of `Session` begin with the byte of `Cluster`, which those nodes do know.
+    /// The bytes that encode this purpose in a QUIC connection id. Those of `Session` begin with the byte of `Cluster`.
     fn bytes(self) -> Vec<u8> {
         if self == Self::Session {
             [&[Self::Cluster as u8][..], b"sess"].concat()
@@ -88,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_purpose_of_a_connection_round_trips_and_older_nodes_read_a_session_as_cluster_traffic() {
+    fn the_purpose_of_a_connection_round_trips() {
         for purpose in [
             Purpose::Requests,
             Purpose::Cluster,
@@ -96,7 +81,7 @@ mod tests {
             Purpose::Bulk,
             Purpose::Session,
         ] {
-            assert_eq!(Purpose::in_id(&purpose.connection_id()), Some(purpose));
+            assert_eq!(Purpose::in_id(&purpose.connection_id()), purpose);
         }
         assert!(Purpose::Session.connection_id().starts_with(b"pando:\x02"));
     }

@@ -168,7 +168,7 @@ mod tests {
     use serde::{Deserialize, Serialize};
 
     use super::*;
-    use crate::types::codec::{decode, encode, encode_under, encoded_length, newest_demand, to_version_1};
+    use crate::types::codec::{decode, encode, encode_under, encoded_length, newest_demand};
 
     const LIMIT: usize = 1 << 16;
 
@@ -234,7 +234,6 @@ mod tests {
     #[test]
     fn older_readers_get_the_value_without_its_optional_added_fields() {
         let old = encode::<LIMIT>(&Vec::from([1, 2, 3, 4].map(|id| Old { id }))).unwrap();
-        assert_eq!(to_version_1(&encode::<LIMIT>(&rows()).unwrap()).unwrap(), old);
         let mut body = Vec::new();
         encode_under::<LIMIT>(3, &mut body, &rows()).unwrap();
         assert_eq!(body, old);
@@ -253,10 +252,6 @@ mod tests {
             ),
             (Some(4), None)
         );
-        assert!(matches!(
-            to_version_1(&encode::<LIMIT>(&value).unwrap()),
-            Err(CodecError::TooNew(_))
-        ));
         assert!(matches!(
             encode_under::<LIMIT>(3, &mut Vec::new(), &value),
             Err(CodecError::TooNew(_))

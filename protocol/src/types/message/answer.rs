@@ -231,7 +231,7 @@ pub struct LogLine {
     /// Whether the rest of the line follows later, because it is long or has not ended yet.
     #[serde(default, with = "added::LogLineContinues")]
     pub continues: bool,
-    /// The position after the line. Older nodes send none.
+    /// The position after the line.
     #[serde(default, with = "added::LogLinePosition")]
     pub position: Option<LogPosition>,
 }

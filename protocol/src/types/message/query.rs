@@ -216,7 +216,7 @@ pub enum Query {
 }
 
 impl Query {
-    /// The query for a page of messages. Without a filter, it uses the variant that older nodes understand.
+    /// The query for a page of messages.
     pub fn messages(of: Path, filter: MessageFilter, after: u64, limit: u32, whole: bool) -> Self {
         if filter == MessageFilter::default() {
             Self::Messages {

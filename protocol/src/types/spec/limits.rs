@@ -92,10 +92,10 @@ pub struct Enforcement {
     pub abilities: NodeAbilities,
     /// Why the node cannot enforce all limits that need a cgroup, and what to do.
     pub cgroup_problem: Option<String>,
-    /// The architecture for which images must be built, such as `amd64`. An older node does not report it.
+    /// The architecture for which images must be built, such as `amd64`.
     #[serde(default, with = "added::NodeArchitecture")]
     pub architecture: Option<String>,
-    /// How the node confines children. An older node does not report it.
+    /// How the node confines children.
     #[serde(default, with = "added::NodeConfines")]
     pub confinement: Option<NodeConfinement>,
 }

@@ -8,7 +8,6 @@ use anyhow::anyhow;
 use pando_protocol::backup::file::BackupEncoder;
 use pando_protocol::backup::writer::BackupWriter;
 use pando_protocol::backup::{BackupRecord, BackupSummary};
-use pando_protocol::client::ClientError;
 use pando_protocol::message::{Call, Freshness, Item};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -68,16 +67,7 @@ async fn save_once(
         .stream(if is_stale { Call::StaleBackup } else { Call::Backup })
         .await?;
     loop {
-        let item = match items.next().await {
-            Err(ClientError::Protocol { endpoint, .. }) if is_stale => {
-                return Err(Failure::failed(anyhow!(
-                    "the node at {endpoint} is too old for --stale: stop it, and run `pando-node backup` of this version on its \
-                     data folder"
-                )));
-            }
-            item => item?,
-        };
-        let record = match item {
+        let record = match items.next().await? {
             Some(Item::Backup(record)) => record,
             Some(Item::Note(note)) => {
                 stderr::eprint_message(note);

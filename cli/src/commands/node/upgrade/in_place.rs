@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use pando_protocol::added::HANDOVER;
 use pando_protocol::handover::{HANDOVER_LEASE, HandoverStage, HandoverStatus, HandoverStep};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Freshness;
 use pando_protocol::rejection::Rejection;
-use pando_protocol::view::{ClusterRow, State};
+use pando_protocol::view::State;
 use tokio::time::Instant;
 
-use super::{build_of, session_of};
+use super::session_of;
 use crate::connection::Connection;
 use crate::exit::{Code, Failure};
 use crate::output::emit;
@@ -25,41 +24,14 @@ const BEGIN_LIMIT: Duration = Duration::from_secs(20);
 /// While a handover lasts, the command looks this often for the child that holds it up.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// What decides between an upgrade in place and a restart.
-pub struct UpgradeWay {
-    /// Why the node cannot be upgraded in place, if that is so.
-    pub obstacle: Option<String>,
-    /// The build of the node's guard, if the node tells it.
-    pub guard: Option<String>,
-    /// The stage of its current or last handover.
-    pub stage: HandoverStage,
-}
-
-pub async fn check(connection: &Connection, cluster: &ClusterRow, node: &NodeName) -> Result<UpgradeWay, Failure> {
-    let obstacle = if build_of(cluster, node).is_some_and(|build| build.rules < HANDOVER.since) {
-        "its running build cannot hand them over".into()
-    } else if cluster.rules < Some(HANDOVER.since) {
-        format!("the cluster does not use version {} of the rules yet", HANDOVER.since)
-    } else {
-        match connection.handover(node, HandoverStep::Check).await {
-            Ok(status) => {
-                return Ok(UpgradeWay {
-                    obstacle: status.obstacle,
-                    guard: Some(status.guard),
-                    stage: status.stage,
-                });
-            }
-            Err(failure) if matches!(failure.rejection(), Some(Rejection::BadRequest(_))) => {
-                "the node that answers this command is too old for a handover".into()
-            }
-            Err(failure) => return Err(failure),
-        }
-    };
-    Ok(UpgradeWay {
-        obstacle: Some(obstacle),
-        guard: None,
-        stage: HandoverStage::Idle,
-    })
+/// Asks the node whether it can be upgraded in place.
+pub async fn check(connection: &Connection, node: &NodeName) -> Result<HandoverStatus, Failure> {
+    let mut status = connection.handover(node, HandoverStep::Check).await?;
+    // A guard outlives the handovers of its node, which came with release 0.8.
+    if status.guard.starts_with("0.8.") || status.guard.starts_with("0.9.") {
+        status.obstacle = Some(format!("its guard still runs {}, which is too old", status.guard));
+    }
+    Ok(status)
 }
 
 /// Begins the handover, and waits until the new program has renewed the lease.

@@ -29,8 +29,6 @@ pub struct Interruptions<'c> {
     pub connection: &'c Connection,
     pub node: &'c NodeName,
     pub is_in_place: bool,
-    /// Whether the node answers requests about handovers.
-    pub can_be_asked: bool,
 }
 
 /// A job or a task that is running.
@@ -129,8 +127,7 @@ impl Interruptions<'_> {
 
     /// The connections through the node, by service. It is `None` if there may be some, but the node does not tell.
     async fn connections(&self) -> Result<Option<BTreeMap<Path, u64>>, Failure> {
-        if self.can_be_asked
-            && let Ok(status) = self.connection.handover(self.node, HandoverStep::Watch).await
+        if let Ok(status) = self.connection.handover(self.node, HandoverStep::Watch).await
             && status.connections.is_some()
         {
             return Ok(status.connections);

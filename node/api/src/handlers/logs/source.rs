@@ -81,8 +81,6 @@ pub struct LogSource {
 enum SourceError {
     Unreadable(String),
     Lost,
-    /// The node cannot read the logs below a supervisor.
-    TooOld,
 }
 
 impl LogSource {
@@ -143,7 +141,6 @@ impl LogSource {
 
     async fn read_there(&mut self, request: LogRequest) -> Result<(), SourceError> {
         let follow = request.follow;
-        let recursive = request.options.recursive;
         let mut reader = self.ask(request).await.ok_or(SourceError::Lost)?;
         let mut bytes = 0;
         loop {
@@ -160,13 +157,10 @@ impl LogSource {
                     timeout(LINE_LIMIT, reader.next()).await.ok()
                 }
             };
-            // An older node finds no log for a supervisor, and does not even send the start.
-            let is_too_old = recursive && !self.has_answered;
             match item {
-                None if follow && is_too_old => self.warn(&SourceError::TooOld, follow),
                 None if follow => {}
                 None | Some(Err(_)) => return Err(SourceError::Lost),
-                Some(Ok(None)) => return if is_too_old { Err(SourceError::TooOld) } else { Ok(()) },
+                Some(Ok(None)) => return Ok(()),
                 Some(Ok(Some(PeerItem::Failed(why)))) => return Err(SourceError::Unreadable(why)),
                 Some(Ok(Some(item))) => {
                     bytes += size_of::<Item>()
@@ -225,7 +219,8 @@ impl LogSource {
                 Item::Note(why)
             }
         };
-        self.progress.receive(item, &mut self.block);
+        self.progress.receive(&item);
+        self.block.push(item);
     }
 
     fn warn(&mut self, error: &SourceError, follow: bool) {
@@ -236,9 +231,6 @@ impl LogSource {
             SourceError::Lost if follow => format!("{name} does not answer: its lines are missing until it is back"),
             SourceError::Lost => format!("{name} does not answer: its lines are missing"),
             SourceError::Unreadable(why) => format!("the log on {name} cannot be read: {why}"),
-            SourceError::TooOld => {
-                format!("the lines of {name} are missing: its version of Pando reads only the log of a single child")
-            }
         };
         if self.warning.replace(warning.clone()).as_ref() != Some(&warning) {
             self.block.push(Item::Note(warning));

@@ -7,10 +7,12 @@ use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Change, Write};
 use pando_protocol::spec_file;
 use pando_supervision::{Command, Stamp, apply};
+use tokio::sync::watch;
 
 use super::super::fixture::{TestVoter, network};
 use super::super::types::{Entry, LeaderId, LogId};
 use super::*;
+use crate::control::Published;
 use crate::storage::snapshot::{CHUNK_BYTES, Header, SnapshotStore};
 
 /// Creates a Raft client from n1 to a node n2 that runs no Raft. The test itself reads and answers n2's streams.
@@ -30,10 +32,23 @@ fn link_to_silence(cluster: &Cluster, lane: Lane) -> (Node, Node, Link) {
     };
     let link = Network {
         deadlines,
-        ..network(&near.peers)
+        ..network(&near.peers, with_live_rules())
     }
     .link(lane, 2, &voter);
     (near, far, link)
+}
+
+fn with_live_rules() -> watch::Receiver<Published> {
+    let mut cluster = pando_supervision::Cluster::default();
+    cluster.head.rules = pando_supervision::RULES;
+    let published = Published {
+        cluster,
+        applied: None,
+        membership: Arc::default(),
+        at: Instant::now(),
+        panics: 0,
+    };
+    watch::channel(published).1
 }
 
 fn at(index: u64) -> LogId {
@@ -240,7 +255,7 @@ async fn a_snapshot_of_several_chunks_arrives_and_is_installed() {
     let leader = cluster.node("n1");
     let follower = TestVoter::start(&cluster, 2).await;
     let sent = large_snapshot();
-    let mut link = network(&leader.peers).link(Lane::Raft, 2, &follower.member().1);
+    let mut link = network(&leader.peers, with_live_rules()).link(Lane::Raft, 2, &follower.member().1);
     let (_, state) = sent.snapshot.read().unwrap();
     link.full_snapshot(heartbeat().vote, sent, std::future::pending(), RPCOption::new(LIMIT))
         .await
@@ -292,7 +307,7 @@ async fn an_append_for_another_id_or_from_another_leader_is_refused_with_the_rea
     // The first request is for a Raft id that the follower does not have, as after a loss of its data. In the second,
     // n3 claims the Raft id of n1. The follower must refuse both.
     for (to, node, because) in [(7, 3, "is for Raft id 7"), (2, 1, "belongs to n1")] {
-        let mut link = network(&claimant.peers).link(Lane::Raft, to, &follower.member().1);
+        let mut link = network(&claimant.peers, with_live_rules()).link(Lane::Raft, to, &follower.member().1);
         let vote = Vote {
             leader_id: LeaderId {
                 term: 99,
@@ -308,5 +323,19 @@ async fn an_append_for_another_id_or_from_another_leader_is_refused_with_the_rea
             panic!("{refused:?}")
         };
         assert!(why.to_string().contains(because), "{why}");
+    }
+}
+
+#[tokio::test]
+async fn below_the_oldest_live_rules_only_voters_that_know_them_are_asked_for_their_vote() {
+    let cluster = Cluster::new("grove");
+    let candidate = TestVoter::start(&cluster, 1).await;
+    for (id, rules, is_asked) in [(2, 9, false), (3, 10, true)] {
+        let voter = TestVoter::knowing(&cluster, id, rules).await;
+        let network = network(&candidate.peers, candidate.published.clone());
+        let request = VoteRequest::new(Vote::new(1, 1), None);
+        let link = network.link(Lane::Raft, id, &voter.member().1);
+        let answer = link.vote_call(Request::Vote(request.into()), LIMIT).await;
+        assert_eq!(answer.is_ok(), is_asked, "{answer:?}");
     }
 }

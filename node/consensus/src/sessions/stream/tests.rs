@@ -5,13 +5,50 @@ use std::sync::atomic::Ordering;
 use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Change, Write};
-use pando_protocol::session::Desired;
+use pando_protocol::session::{Build, Desired, DesiredChanges};
 use pando_protocol::spec::{
     AutoShutdown, Backoff, ChildSpec, Intensity, ProcessSpec, Restart, Strategy, SupervisorSpec, TreeSpec, Work,
 };
+use pando_supervision::RULES;
 
 use super::super::fixture::{FakeControlPlane, node, request, simulated};
 use super::*;
+
+/// Opens the stream of a node that knows these rules. It passes on all messages of the leader but its settings.
+async fn connect(plane: &FakeControlPlane, rules: u32) -> (mpsc::Sender<RunnerWord>, mpsc::Receiver<LeaderWord>) {
+    let (to_leader, messages) = mpsc::channel(64);
+    let (outgoing, mut all) = mpsc::channel(64);
+    let (passed_on, from_leader) = mpsc::channel(64);
+    let serving = serve_session(
+        node(),
+        messages,
+        outgoing,
+        plane.control.clone(),
+        plane.lease_task.clone(),
+    );
+    drop(tokio::spawn(serving));
+    drop(tokio::spawn(async move {
+        while let Some(message) = all.recv().await {
+            let is_setting = matches!(
+                message,
+                LeaderWord::Rules(_)
+                    | LeaderWord::LeaseAdvice { .. }
+                    | LeaderWord::Finishing { .. }
+                    | LeaderWord::Routing(_)
+            );
+            if !is_setting {
+                _ = passed_on.send(message).await;
+            }
+        }
+    }));
+    let build = Build {
+        name: "a build".into(),
+        rules,
+        enforces: None,
+    };
+    to_leader.send(RunnerWord::Build(build)).await.unwrap();
+    (to_leader, from_leader)
+}
 
 struct Runner {
     to_leader: mpsc::Sender<RunnerWord>,
@@ -23,16 +60,7 @@ impl Runner {
     /// Simulates a node that gets a session and is assigned one child. Also returns the leader's message that assigns
     /// the child.
     async fn start(plane: &FakeControlPlane) -> (Self, Desired) {
-        let (to_leader, messages) = mpsc::channel(64);
-        let (answer, from_leader) = mpsc::channel(64);
-        drop(tokio::spawn(serve_session(
-            node(),
-            false,
-            messages,
-            answer,
-            plane.control.clone(),
-            plane.lease_task.clone(),
-        )));
+        let (to_leader, from_leader) = connect(plane, RULES).await;
         let mut runner = Self {
             to_leader,
             from_leader,
@@ -53,7 +81,7 @@ impl Runner {
             by: None,
         };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
-        let LeaderWord::Desired(desired) = runner.receive().await else {
+        let LeaderWord::Changes(DesiredChanges { changed: desired, .. }) = runner.receive().await else {
             panic!("not told")
         };
         assert_eq!(desired.run.len(), 1);
@@ -183,16 +211,7 @@ fn a_leader_without_a_majority_queues_no_session_grants_and_later_grants_only_th
     simulated(async {
         let plane = FakeControlPlane::start();
         plane.proves.store(false, Ordering::Relaxed);
-        let (to_leader, messages) = mpsc::channel(64);
-        let (answer, mut from_leader) = mpsc::channel(64);
-        drop(tokio::spawn(serve_session(
-            node(),
-            false,
-            messages,
-            answer,
-            plane.control.clone(),
-            plane.lease_task.clone(),
-        )));
+        let (to_leader, mut from_leader) = connect(&plane, RULES).await;
         for nonce in 1..=20 {
             to_leader.send(RunnerWord::Ask(request(nonce))).await.unwrap();
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -218,16 +237,7 @@ fn a_leader_without_a_majority_queues_no_session_grants_and_later_grants_only_th
 fn a_session_request_received_in_one_leader_term_is_not_granted_in_a_later_term() {
     simulated(async {
         let plane = FakeControlPlane::start();
-        let (to_leader, messages) = mpsc::channel(64);
-        let (answer, _hear) = mpsc::channel(64);
-        drop(tokio::spawn(serve_session(
-            node(),
-            false,
-            messages,
-            answer,
-            plane.control.clone(),
-            plane.lease_task.clone(),
-        )));
+        let (to_leader, _hear) = connect(&plane, RULES).await;
         to_leader.send(RunnerWord::Ask(request(1))).await.unwrap();
         tokio::time::sleep(Duration::from_millis(10)).await;
         plane.lead_again();
@@ -341,16 +351,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
     simulated(async {
         let plane = FakeControlPlane::start();
         let (first, _) = Runner::start(&plane).await;
-        let (to_leader, messages) = mpsc::channel(64);
-        let (answer, mut from_leader) = mpsc::channel(64);
-        drop(tokio::spawn(serve_session(
-            node(),
-            false,
-            messages,
-            answer,
-            plane.control.clone(),
-            plane.lease_task.clone(),
-        )));
+        let (to_leader, mut from_leader) = connect(&plane, RULES).await;
         let (answers, _answered) = mpsc::channel(1_000);
         let mut refused = 0;
         for number in 0..30 {
@@ -364,7 +365,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
             tokio::time::sleep(BEAT).await;
             while let Ok(message) = from_leader.try_recv() {
                 assert!(
-                    matches!(&message, LeaderWord::Refused { why, .. } if why.contains("another process runs as n1")),
+                    matches!(&message, LeaderWord::Refused { why, .. } | LeaderWord::Twin { why } if why.contains("another process runs as n1")),
                     "{message:?}"
                 );
                 refused += 1;
@@ -393,16 +394,7 @@ fn a_restarted_node_is_not_refused_as_a_duplicate_because_a_stalled_leader_exten
     simulated(async {
         let plane = FakeControlPlane::start();
         let _dead = Runner::start(&plane).await;
-        let (to_leader, messages) = mpsc::channel(64);
-        let (answer, mut from_leader) = mpsc::channel(64);
-        drop(tokio::spawn(serve_session(
-            node(),
-            false,
-            messages,
-            answer,
-            plane.control.clone(),
-            plane.lease_task.clone(),
-        )));
+        let (to_leader, mut from_leader) = connect(&plane, RULES).await;
         for _ in 0..3 {
             to_leader.send(RunnerWord::Ask(request(100))).await.unwrap();
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -413,5 +405,20 @@ fn a_restarted_node_is_not_refused_as_a_duplicate_because_a_stalled_leader_exten
         while let Ok(message) = from_leader.try_recv() {
             assert!(!matches!(message, LeaderWord::Refused { .. }), "{message:?}");
         }
+    });
+}
+
+#[test]
+fn a_node_of_a_release_before_the_previous_one_gets_no_session_and_is_told_what_to_do() {
+    simulated(async {
+        let plane = FakeControlPlane::start();
+        let (to_leader, mut from_leader) = connect(&plane, OLDEST_LIVE_RULES - 1).await;
+        to_leader.send(RunnerWord::Ask(request(1))).await.unwrap();
+        let answer = from_leader.recv().await;
+        assert!(
+            matches!(&answer, Some(LeaderWord::Refused { why, .. }) if why.contains("install the cluster's release")),
+            "{answer:?}"
+        );
+        assert_eq!(plane.grants_proposed(), [0; 0]);
     });
 }

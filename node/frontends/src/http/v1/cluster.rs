@@ -47,7 +47,6 @@ async fn get_status(request: ApiRequest) -> ApiResult {
     let (cluster, first) = read!(request, Query::Cluster, Cluster);
     let (nodes, second) = read!(request, Query::Nodes, Nodes);
     let (trees, third) = read!(request, Query::Roots, Tree);
-    // An older voter that answers for an agent does not know this query.
     let troubles = match request
         .api
         .query(&request.caller, Query::Troubles, Freshness::Stale)
@@ -92,12 +91,7 @@ async fn list_problems(request: ApiRequest) -> ApiResult {
 )]
 async fn get_cluster(request: ApiRequest) -> ApiResult {
     let (cluster, view) = read!(request, Query::Cluster, Cluster);
-    let has_id = cluster.rules >= Some(pando_protocol::added::CLUSTER_ID.since);
-    let id = if has_id {
-        read!(request, Query::ClusterId, ClusterId).0
-    } else {
-        None
-    };
+    let (id, _) = read!(request, Query::ClusterId, ClusterId);
     request.show(
         &ClusterStatusJson {
             cluster: pando_protocol::json::ClusterJson::from(cluster).with_id(id),

@@ -131,19 +131,16 @@ impl LogText {
         };
         let mut text = String::from(if batch.is_empty() { ": waiting\n\n" } else { "" });
         for item in batch {
-            let mut new = Vec::new();
-            progress.receive(item, &mut new);
-            for item in new {
-                let kind = if matches!(item, Item::Failed(_)) {
-                    "event: problem\n"
-                } else {
-                    ""
-                };
-                let data = line(item, &self.path)
-                    .map(|json| format!("{kind}data: {json}"))
-                    .unwrap_or_default();
-                text += &format!("id: {}\n{data}\n", id_of(progress.position()));
-            }
+            progress.receive(&item);
+            let kind = if matches!(item, Item::Failed(_)) {
+                "event: problem\n"
+            } else {
+                ""
+            };
+            let data = line(item, &self.path)
+                .map(|json| format!("{kind}data: {json}"))
+                .unwrap_or_default();
+            text += &format!("id: {}\n{data}\n", id_of(progress.position()));
         }
         text
     }

@@ -90,18 +90,8 @@ impl ApiRequest {
         if !view.has_leader() {
             return HealthReport::default();
         }
-        let within = scope.path().cloned();
-        let mut answer = self.try_read(&self.caller, Query::Health(scope)).await;
-        // The leader may be too old for that query.
-        if matches!(
-            answer,
-            Ok(Err(Rejection::BadRequest(_) | Rejection::RulesTooOld { .. }))
-        ) {
-            answer = self.try_read(&self.caller, Query::Problems(within)).await;
-        }
-        match answer {
+        match self.try_read(&self.caller, Query::Health(scope)).await {
             Ok(Ok((Found::Health(report), _))) => report,
-            Ok(Ok((Found::Problems(problems), _))) => HealthReport::from_problems(&problems),
             _ => HealthReport::new(HealthCoverage::Partial),
         }
     }

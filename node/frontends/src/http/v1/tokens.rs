@@ -1,11 +1,9 @@
 //! Creates, lists and revokes tokens.
 
-use pando_protocol::added::TEAMS;
 use pando_protocol::ids::TokenName;
 use pando_protocol::input;
 use pando_protocol::json::NewTokenJson;
-use pando_protocol::message::{Change, Found, Query};
-use pando_protocol::rejection::Rejection;
+use pando_protocol::message::{Change, Query};
 use pando_protocol::token::{DEFAULT_TOKEN_DAYS, ListedToken, TokenChange, TokenHash, TokenRole, new_secret};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -31,33 +29,7 @@ pub fn routes() -> ApiRoutes {
     responses((status = 200, body = Vec<ListedToken>))
 )]
 async fn list_tokens(request: ApiRequest) -> ApiResult {
-    let (rows, view) = match request.try_read(&request.caller, Query::ListedTokens).await? {
-        Ok((Found::ListedTokens(rows), view)) => (rows, view),
-        Ok(_) => return Err(pando_node_api::mismatch().into()),
-        Err(Rejection::BadRequest(_) | Rejection::RulesTooOld { .. }) => return list_without_creators(request).await,
-        Err(refusal) => return Err(refusal.into()),
-    };
-    request.page(rows, |row| row.name.as_str(), &view)
-}
-
-/// Lists the tokens if the leader is too old to know their creators.
-async fn list_without_creators(request: ApiRequest) -> ApiResult {
-    // Under older rules no token has the role `operator`, and the leader may not know the exact query.
-    let is_upgrading = request
-        .api
-        .control
-        .as_ref()
-        .is_some_and(|control| control.cluster().head.rules < TEAMS.since);
-    let (rows, view) = read!(
-        request,
-        if is_upgrading {
-            Query::Tokens(None)
-        } else {
-            Query::AllTokens
-        },
-        Tokens
-    );
-    let rows: Vec<_> = rows.into_iter().map(|row| ListedToken::new(row, None)).collect();
+    let (rows, view) = read!(request, Query::ListedTokens, ListedTokens);
     request.page(rows, |row| row.name.as_str(), &view)
 }
 

@@ -10,7 +10,7 @@ use super::{LOOKUP_LIMIT, hosts, hosts_file, resolve};
 use crate::directory::Directory;
 use crate::disk::Disk;
 
-/// Each line of this file in the data folder has an address and a name. Older builds ignore it.
+/// Each line of this file in the data folder has an address and a name.
 const FILE: &str = "hosts";
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// The name of a node that nobody dials is resolved this often. In a cluster of 1,000 nodes, that makes about 300
