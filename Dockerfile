@@ -14,6 +14,8 @@ ARG CARGO_PROFILE_RELEASE_CODEGEN_UNITS
 COPY Cargo.toml Cargo.lock ./
 COPY .cargo/config.toml .cargo/
 COPY protocol/Cargo.toml protocol/
+COPY protocol/client/Cargo.toml protocol/client/
+COPY protocol/spec_file/Cargo.toml protocol/spec_file/
 COPY node/supervision/Cargo.toml node/supervision/
 COPY node/guard/Cargo.toml node/guard/
 COPY node/telemetry/Cargo.toml node/telemetry/
@@ -29,13 +31,13 @@ COPY tests/Cargo.toml tests/
 COPY tests/bench/Cargo.toml tests/bench/
 COPY tests/rules_harness/Cargo.toml tests/rules_harness/
 COPY tests/supervision/Cargo.toml tests/supervision/
-RUN for package in protocol node/*/ node cli examples tests tests/*/; do \
+RUN for package in protocol/*/ protocol node/*/ node cli examples tests tests/*/; do \
       mkdir $package/src && echo '//! Empty.' >$package/src/lib.rs || exit 1; \
       printf '//! Empty.\nfn main() {}\n' >$package/src/main.rs || exit 1; \
     done \
  && mkdir examples/workers && cp examples/src/main.rs examples/workers/worker.rs \
  && cargo build --profile "$PANDO_PROFILE" --locked \
- && rm -r protocol/src node/*/src node/src cli/src examples/src examples/workers
+ && rm -r protocol/*/src protocol/src node/*/src node/src cli/src examples/src examples/workers
 
 # The real sources. They may be older than the empty ones, and cargo goes by the time of change.
 COPY protocol protocol

@@ -3,7 +3,7 @@
 use std::path::Path as FilePath;
 
 use pando_protocol::spec::{OnDisconnect, Pool, ProcessSpec, Work};
-use pando_protocol::spec_file::SpecSources;
+use pando_spec_file::SpecSources;
 
 use crate::command_files::named_files;
 use crate::stderr;

@@ -25,8 +25,8 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
-use pando_protocol::client::identity::Identity;
-use pando_protocol::client::{Client, ClientError, Items};
+use pando_client::identity::Identity;
+use pando_client::{Client, ClientError, Items};
 use pando_protocol::disk::DiskUsage;
 use pando_protocol::handover::{HandoverStatus, HandoverStep};
 use pando_protocol::ids::{NodeName, Path, TreeName};

@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
+use pando_client::replace::FileReplacement;
 use pando_protocol::input;
-use pando_protocol::replace::FileReplacement;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::Failure;

@@ -4,7 +4,7 @@ use std::fmt::{self, Display};
 use std::io;
 use std::process::ExitCode;
 
-use pando_protocol::client::ClientError;
+use pando_client::ClientError;
 use pando_protocol::rejection::Rejection;
 
 use crate::stderr;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use futures_util::FutureExt;
-use pando_protocol::client::ClientError;
+use pando_client::ClientError;
 use pando_protocol::message::{Call, Freshness, Item};
 use pando_protocol::rejection::Rejection;
 use tokio::time::{Instant, sleep};

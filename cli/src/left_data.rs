@@ -8,7 +8,7 @@ use pando_protocol::files::{FileCall, FileReply};
 use pando_protocol::left_data::{LeftData, LeftKind, VOLUMES, VolumeQuestion};
 use pando_protocol::message::Difference;
 use pando_protocol::spec::{Pool, ProcessSpec, Work};
-use pando_protocol::spec_file::SpecSources;
+use pando_spec_file::SpecSources;
 use tokio::time::timeout;
 
 use crate::connection::Connection;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use pando_protocol::client::certs::Authority;
-use pando_protocol::client::frames::{FrameReader, FrameWriter};
-use pando_protocol::client::identity::{Identity, Role};
-use pando_protocol::client::quic::{self, CloseCode, Tuning};
+use pando_client::certs::Authority;
+use pando_client::frames::{FrameReader, FrameWriter};
+use pando_client::identity::{Identity, Role};
+use pando_client::quic::{self, CloseCode, Tuning};
 use pando_protocol::message::{Answer, Call, Item};
 use tempfile::TempDir;
 use tokio::task::JoinSet;

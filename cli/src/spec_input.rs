@@ -18,8 +18,8 @@ use pando_protocol::message::{Freshness, ViewAge};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::sentences;
 use pando_protocol::spec::{Pool, TreeSpec, Work};
-use pando_protocol::spec_file::{self, ReadOptions, SpecSources};
 use pando_protocol::view::NodeRow;
+use pando_spec_file::{ReadOptions, SpecSources};
 
 pub use self::images::PullFlag;
 pub use self::ports::check_ports;
@@ -75,9 +75,9 @@ impl SpecInput {
             folder: Some(PathBuf::new()),
         };
         let read = if uses_stdin {
-            spec_file::read_text("standard input", std::io::stdin(), &options)
+            pando_spec_file::read_text("standard input", std::io::stdin(), &options)
         } else {
-            spec_file::read_file(file, &options)
+            pando_spec_file::read_file(file, &options)
         };
         // Each line begins with the place of its mistake, which editors understand.
         let sources = read.map_err(|error| {

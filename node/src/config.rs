@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, ValueEnum};
+use pando_client::identity::{CERTIFICATE_FILE, KEY_FILE};
 use pando_node_consensus::sessions::LeaseGrowth;
 use pando_node_frontends::http::HttpsConfig;
 use pando_node_telemetry::traces::Collector;
-use pando_protocol::client::identity::{CERTIFICATE_FILE, KEY_FILE};
 use pando_protocol::ids::NodeName;
 use pando_protocol::input;
 use pando_protocol::spec::Label;

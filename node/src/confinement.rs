@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pando_client::identity::KEY_FILE;
 use pando_node_guard::{hiding, procfs};
 use pando_node_runner::children::Confining;
 use pando_protocol::child::{DEV_CONFINES_VARIABLE, DEV_VARIABLE};
-use pando_protocol::client::identity::KEY_FILE;
 use pando_protocol::spec::NodeConfinement;
 
 use crate::config::Config;

@@ -5,11 +5,11 @@
 
 use std::path::PathBuf;
 
+use pando_client::replace::FileReplacement;
 use pando_node_consensus::control::Control;
 use pando_node_consensus::troubles::TroubleKind;
 use pando_node_host::threads::DiskThreads;
 use pando_protocol::ids::ClusterId;
-use pando_protocol::replace::FileReplacement;
 use pando_supervision::Cluster;
 
 use crate::resources::Resources;

@@ -9,9 +9,9 @@ use std::io;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use pando_client::replace::FileReplacement;
 use pando_node_consensus::storage::identity::{DataFolderError, StoppedFolder};
 use pando_node_consensus::survivor::EmptyLog;
-use pando_protocol::replace::FileReplacement;
 use pando_supervision::NumberFloor;
 
 use crate::stopped_voter::{has_voted, read_state};

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use futures_util::FutureExt;
+use pando_client::identity::{Identity, IdentityFiles, Role};
+use pando_client::quic::Tuning;
 use pando_node_api::handlers::program_switch::Upgrade;
 use pando_node_consensus::storage::identity::{DataFolder, DataFolderError};
 use pando_node_consensus::troubles::Troubles;
@@ -22,8 +24,6 @@ use pando_node_runner::children::Confining;
 use pando_node_runner::files::{NodeFiles, adopt_packages};
 use pando_node_runner::record::SessionRecord;
 use pando_node_telemetry::traces::Traces;
-use pando_protocol::client::identity::{Identity, IdentityFiles, Role};
-use pando_protocol::client::quic::Tuning;
 use pando_protocol::session::Build;
 use rand::Rng;
 use tokio::task::JoinSet;

@@ -8,10 +8,10 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pando_client::identity::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use pando_node_api::handlers::local::LocalChildren;
 use pando_node_consensus::troubles::{TroubleKind, Troubles};
 use pando_node_host::threads::Pool;
-use pando_protocol::client::identity::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use pando_protocol::safe_text::one_line;
 
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";

@@ -10,11 +10,11 @@
 
 use std::fmt::Debug;
 
+use pando_client::frames::FrameBuffer;
 use pando_node_consensus::raft::wire;
 use pando_node_guard::messages::{FromGuard, FromReaper, ToGuard, ToReaper};
 use pando_node_host::peer::{PeerAnswer, PeerCall, PeerItem};
 use pando_node_host::transport::liveness::FirstWord;
-use pando_protocol::client::frames::FrameBuffer;
 use pando_protocol::codec::{FRAME_LIMIT, LENGTH_BYTES, VERSION, decode, encode, frame};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

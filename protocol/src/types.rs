@@ -1,4 +1,4 @@
-//! Defines the shared types and the codec. This module imports nothing from `spec_file`, `client` or `worker`.
+//! Defines the shared types and the codec. This module imports nothing from `worker`.
 //!
 //! Its modules form layers without cycles. A module imports only from lower layers, or from modules that stand before
 //! it in its own layer.
@@ -21,7 +21,7 @@ pub mod backup;
 pub mod cause;
 pub(crate) mod checksum;
 pub mod codec;
-pub(crate) mod cron_fields;
+pub mod cron_fields;
 pub mod deploy;
 pub mod disk;
 pub mod files;
@@ -57,8 +57,7 @@ pub mod service;
 pub mod session;
 pub(crate) mod signal;
 pub mod spec;
-#[cfg(feature = "spec-files")]
-pub(crate) mod spelling;
+pub mod spelling;
 pub mod task_streams;
 pub mod timestamp;
 pub mod token;

@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 use std::time::Duration;
 
+use pando_client::identity::Role;
 use pando_protocol::backup::{BackupSummary, RestoreAction, RestoreStep};
-use pando_protocol::client::identity::Role;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::Change;
 use pando_tests::cluster::{Cluster, Options, SOON, path, send};

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use pando_protocol::client::ClientError;
+use pando_client::ClientError;
 use pando_protocol::message::Call;
 use pando_tests::cluster::{Cluster, Options, SOON, Timers, free_socket, name, sleepers};
 use pando_tests::needs;

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pando_protocol::spec_file::{ReadOptions, SpecSources, read_text};
+use pando_spec_file::{ReadOptions, SpecSources, read_text};
 use pando_tests::cluster::{Cluster, SOON, free_socket};
 use pando_tests::wait::wait_until;
 use pando_tests::{needs, programs};

@@ -1,6 +1,6 @@
 //! Tests the permissions of each role, on a voter and on an agent that forwards requests.
 
-use pando_protocol::client::identity::Role;
+use pando_client::identity::Role;
 use pando_tests::cluster::{Cluster, Options};
 
 use super::{Ran, TREE, apply_with_mailboxes, pando, spec_file};

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use pando_protocol::client::node_file::setting;
+use pando_client::node_file::setting;
 use pando_tests::cluster::{Cluster, Options, SOON, free_address, repository};
 use pando_tests::programs;
 use pando_tests::wait::wait_until;

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
-use pando_protocol::client::Client;
+use pando_client::Client;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Change, Found, Query};
 use pando_supervision::RULES;

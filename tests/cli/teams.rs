@@ -3,8 +3,8 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use pando_protocol::client::identity::Identity;
-use pando_protocol::client::quic;
+use pando_client::identity::Identity;
+use pando_client::quic;
 use pando_tests::cluster::{Cluster, Options, SOON, repository};
 use pando_tests::wait::wait_until;
 

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use pando_protocol::client::identity::Role;
+use pando_client::identity::Role;
 use pando_tests::cluster::{Cluster, Options, SOON, send};
 use pando_tests::terminal::Terminal;
 use pando_tests::wait::wait_until;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::{Duration, Instant};
 
+use pando_client::page::PageRequest;
 use pando_protocol::message::{Found, Query};
-use pando_protocol::page::PageRequest;
 use pando_protocol::schedule::SCHEDULED_FOR;
 use pando_protocol::{human, timestamp};
 use pando_tests::cluster::{Cluster, Options, SOON, Timers, get, path, said, sleepers};

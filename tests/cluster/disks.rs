@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path as FilePath;
 use std::time::Duration;
 
-use pando_protocol::client::{Client, ClientError};
+use pando_client::{Client, ClientError};
 use pando_protocol::message::{Call, Change, Found, Freshness, Query, Reply};
 use pando_protocol::problem::Problem;
 use pando_tests::cluster::{Cluster, Options, SOON};

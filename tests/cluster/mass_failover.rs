@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use pando_protocol::client::Client;
+use pando_client::Client;
 use pando_protocol::message::Change;
 use pando_protocol::view::NodeRow;
 use pando_tests::cluster::{Cluster, Options, SOON, path, sleepers};

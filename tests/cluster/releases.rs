@@ -5,7 +5,7 @@ mod too_old;
 
 use std::process::Command;
 
-use pando_protocol::client::Client;
+use pando_client::Client;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Change, Found, Query};
 use pando_supervision::RULES;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pando_protocol::client::identity::Identity;
+use pando_client::identity::Identity;
 use pando_tests::cluster::{Cluster, Options, SOON, sleepers};
 use pando_tests::programs;
 use pando_tests::wait::wait_until_blocking;

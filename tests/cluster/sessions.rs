@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use pando_protocol::client::certs::Authority;
-use pando_protocol::client::frames;
-use pando_protocol::client::identity::{Identity, Role};
-use pando_protocol::client::quic::{self, Tuning};
+use pando_client::certs::Authority;
+use pando_client::frames;
+use pando_client::identity::{Identity, Role};
+use pando_client::quic::{self, Tuning};
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::message::Channel;
 use pando_protocol::session::{LeaderWord, NodeRole, Observation, RunnerWord, SessionRequest};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use pando_protocol::client::identity::Identity;
+use pando_client::identity::Identity;
 use pando_protocol::problem::{Problem, Severity};
 use pando_tests::clock::FakeClock;
 use pando_tests::cluster::{Cluster, Options, SOON, free_socket, get, sleepers};

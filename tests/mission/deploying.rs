@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use pando_protocol::client::identity::Role;
+use pando_client::identity::Role;
 use pando_tests::cluster::{Cluster, Options};
 use pando_tests::commands::{Ran, one_node, pando, spec_file};
 

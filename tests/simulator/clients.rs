@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
+use pando_client::Client;
+use pando_client::identity::Identity;
+use pando_client::quic::{self, Tuning};
 use pando_protocol::backup::{BackupSummary, RestoreAction, RestoreStep};
-use pando_protocol::client::Client;
-use pando_protocol::client::identity::Identity;
-use pando_protocol::client::quic::{self, Tuning};
 use pando_protocol::deploy::{MoveGoal, PlannedChange};
 use pando_protocol::ids::NodeName;
 use pando_protocol::mail::{Leftover, NewMessage};

@@ -196,5 +196,5 @@ fn change(file: &Path, harm: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         return Err(io::ErrorKind::NotFound.into());
     }
     harm(&mut bytes);
-    pando_protocol::replace::FileReplacement::of(file).write(&bytes)
+    pando_client::replace::FileReplacement::of(file).write(&bytes)
 }

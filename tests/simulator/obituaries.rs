@@ -5,10 +5,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use anyhow::Result;
+use pando_client::identity::Identity;
+use pando_client::tls;
 use pando_node_guard::messages::{Configuration, VoterAddress};
 use pando_node_host::transport::liveness::{FirstWord, read_frame};
-use pando_protocol::client::identity::Identity;
-use pando_protocol::client::tls;
 use pando_protocol::codec;
 use pando_protocol::ids::SessionId;
 use pando_protocol::session::{Obituary, ObituaryReply};

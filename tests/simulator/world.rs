@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use pando_protocol::client::certs::Authority;
-use pando_protocol::client::identity::Role;
+use pando_client::certs::Authority;
+use pando_client::identity::Role;
 
 use self::recovery::Phase;
 use self::timeline::Timeline;

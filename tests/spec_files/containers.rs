@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use pando_protocol::spec_file::{ReadOptions, read_file};
+use pando_spec_file::{ReadOptions, read_file};
 
+use super::Warnings;
 use super::{CHILD, only_mistake, toml};
 
 const SUM: &str = "sha256 = 'ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad'";

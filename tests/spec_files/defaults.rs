@@ -1,8 +1,9 @@
 //! Tests the defaults of a spec file, and that a printed spec means the same as a stored one with other values.
 
-use pando_protocol::spec_file::to_toml;
+use pando_spec_file::to_toml;
 use pando_tests::rules::stored::stored_spec;
 
+use super::Warnings;
 use super::{CHILD, only_mistake, toml};
 
 const ROOT: &str =

@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 
 use pando_protocol::files::MAX_SENT_FILE;
 use pando_protocol::spec::{Pool, ProcessSpec, TreeSpec, Work};
-use pando_protocol::spec_file::{self, ReadOptions, SpecFileError, SpecSources};
+use pando_spec_file::{ReadOptions, SpecFileError, SpecSources};
 
 use super::{CHILD, fixture, only_mistake, parse, read_spec, toml};
 
@@ -19,7 +19,7 @@ fn process(spec: &TreeSpec) -> &ProcessSpec {
 
 fn read(folder: &tempfile::TempDir, text: &str, options: &ReadOptions) -> Result<SpecSources, SpecFileError> {
     fs::write(folder.path().join("shop.toml"), text).unwrap();
-    spec_file::read_file(&folder.path().join("shop.toml"), options)
+    pando_spec_file::read_file(&folder.path().join("shop.toml"), options)
 }
 
 #[test]
@@ -86,7 +86,10 @@ fn a_written_spec_is_read_as_the_same_spec() {
         specs.push(toml(&format!("{CHILD}{keys}")).unwrap_or_else(|error| panic!("{keys}: {error}")));
     }
     for spec in specs {
-        for text in [spec_file::to_toml(&spec), spec_file::to_json(&spec).to_string()] {
+        for text in [
+            pando_spec_file::to_toml(&spec),
+            pando_spec_file::to_json(&spec).to_string(),
+        ] {
             assert_eq!(
                 parse("shop", &text).unwrap_or_else(|error| panic!("{text}\n{error}")),
                 spec
@@ -99,7 +102,7 @@ fn a_written_spec_is_read_as_the_same_spec() {
 fn a_spec_with_hidden_values_shows_none_and_cannot_be_applied() {
     let mut spec = toml(&format!("{CHILD}env.KEY = 'hunter2'")).unwrap();
     spec.hide_secrets();
-    let text = spec_file::to_toml(&spec);
+    let text = pando_spec_file::to_toml(&spec);
     assert!(
         text.contains("KEY") && !text.contains("hunter2") && toml(&text).is_err(),
         "{text}"

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 
 use pando_protocol::files::Checksum;
-use pando_protocol::spec_file::{ReadOptions, SpecFileError, SpecSources, read_file};
+use pando_spec_file::{ReadOptions, SpecFileError, SpecSources, read_file};
 
 use super::{CHILD, fixture, only_mistake, toml};
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use pando_protocol::spec_file::{SpecSources, to_toml};
+use pando_spec_file::{SpecSources, to_toml};
 
 use super::{CHILD, only_mistake, read_in, toml};
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pando_protocol::spec::{Missed, Restart, Work};
 
+use super::Warnings;
 use super::{CHILD, only_mistake, toml};
 
 #[test]

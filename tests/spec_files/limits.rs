@@ -1,6 +1,6 @@
 //! Tests each documented limit of a spec: the last value that is allowed, and the first that is not.
 
-use pando_protocol::spec_file::MAX_FILE;
+use pando_spec_file::MAX_FILE;
 
 use super::{CHILD, read_spec, toml};
 

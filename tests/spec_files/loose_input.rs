@@ -1,8 +1,9 @@
 //! Tests loosely written specs. Each is read as intended, or the error names the cause.
 
 use pando_protocol::spec::Signal;
-use pando_protocol::spec_file::{self, MAX_FILE};
+use pando_spec_file::MAX_FILE;
 
+use super::Warnings;
 use super::{CHILD, only_mistake, read_spec, toml};
 
 #[test]
@@ -266,7 +267,7 @@ fn every_signal_has_its_name_and_no_other_signal_is_suggested() {
 #[test]
 fn a_stream_is_read_like_a_file() {
     let read = |bytes: &[u8]| {
-        let sources = spec_file::read_text("-", bytes, &Default::default());
+        let sources = pando_spec_file::read_text("-", bytes, &Default::default());
         sources.map(|sources| sources.spec).map_err(|error| error.to_string())
     };
     let json = "\u{feff}{\"name\": \"shop\", \"children\": [{\"id\": \"web\", \"command\": [\"web\"]}]}";

@@ -22,7 +22,7 @@ mod whole_file;
 use std::path::{Path, PathBuf};
 
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::{Mistake, ReadOptions, SpecFileError, SpecSources, read_file, read_text};
+use pando_spec_file::{Mistake, ReadOptions, SpecFileError, SpecSources, read_file, read_text};
 
 /// Lines 1 to 4: a tree of one process, to which the text adds.
 const CHILD: &str = "name = \"shop\"\n[[children]]\nid = \"web\"\ncommand = [\"web\"]\n";
@@ -65,4 +65,15 @@ fn only_mistake(text: &str) -> Mistake {
     let error = toml(text).expect_err(text);
     assert_eq!(error.mistakes().len(), 1, "{text}\n{error}");
     error.mistakes()[0].clone()
+}
+
+/// Lets a test ask a spec for its warnings at the end of a chain of calls.
+trait Warnings {
+    fn warnings(&self) -> Vec<pando_protocol::spec::SpecMistake>;
+}
+
+impl Warnings for TreeSpec {
+    fn warnings(&self) -> Vec<pando_protocol::spec::SpecMistake> {
+        pando_spec_file::warnings(self)
+    }
 }

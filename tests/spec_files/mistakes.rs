@@ -1,6 +1,7 @@
 //! Tests single mistakes in a spec file, and their reported positions.
 //! Each text follows the head of a tree, and lines are counted from that head.
 
+use super::Warnings;
 use super::{CHILD, only_mistake, places, toml};
 
 /// Lines 1 to 3: a tree whose only child is still without command.
@@ -890,8 +891,7 @@ fn on_disconnect_continue_and_stop_after_are_refused_for_workers_tasks_groups_an
         .as_object()
         .unwrap()
         .clone();
-    let task =
-        pando_protocol::spec_file::read_task(&"t".parse().unwrap(), keys, std::time::Duration::from_secs(60), None);
+    let task = pando_spec_file::read_task(&"t".parse().unwrap(), keys, std::time::Duration::from_secs(60), None);
     assert!(
         task.unwrap().spec.check().unwrap_err()[0]
             .what

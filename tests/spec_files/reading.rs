@@ -9,6 +9,7 @@ use pando_protocol::spec::{
     OnDisconnect, Place, Pool, ProcessSpec, Ready, Restart, Shutdown, Signal, Strategy, SupervisorSpec, TreeSpec, Work,
 };
 
+use super::Warnings;
 use super::{CHILD, fixture, read_spec, toml};
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use pando_protocol::files::{Checksum, MAX_SENT_FILE};
-use pando_protocol::spec_file::SpecSources;
+use pando_spec_file::SpecSources;
 use serde_json::{Value, json};
 
 use super::{CHILD, read_in};

@@ -1,7 +1,7 @@
 //! Tests the spec key `mailbox.schedule`, and the times of cron expressions.
 
-use pando_protocol::cron::CronTimes;
 use pando_protocol::timestamp;
+use pando_spec_file::cron::CronTimes;
 
 use super::{CHILD, only_mistake, toml};
 

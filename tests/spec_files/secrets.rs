@@ -3,7 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 
-use pando_protocol::spec_file::to_toml;
+use pando_spec_file::to_toml;
 
 use super::{CHILD, only_mistake, parse, read_in, toml};
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use pando_protocol::spec_file::{MAX_FILE, SpecFileError};
 use pando_rules_harness::rules::is_long_run;
+use pando_spec_file::{MAX_FILE, SpecFileError};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

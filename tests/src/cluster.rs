@@ -20,9 +20,9 @@ use std::path::{Path as FilePath, PathBuf};
 use std::process::Output;
 use std::time::{Duration, Instant};
 
-use pando_protocol::client::Client;
-use pando_protocol::client::certs::{Authority, CERTIFICATE_VALIDITY};
-use pando_protocol::client::identity::{Identity, Role};
+use pando_client::Client;
+use pando_client::certs::{Authority, CERTIFICATE_VALIDITY};
+use pando_client::identity::{Identity, Role};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::view::NodeRow;
 use tempfile::TempDir;

@@ -4,7 +4,6 @@ use pando_protocol::ids::Path;
 use pando_protocol::message::Change;
 use pando_protocol::on_demand::{ABANDON_AFTER, OnDemandChange};
 use pando_protocol::spec::{ExecTarget, TreeSpec, Work};
-use pando_protocol::spec_file;
 use pando_protocol::view::State;
 use pando_rules_harness::rules::on_demand::{despawn, spawn};
 use pando_rules_harness::rules::specs::parse_spec;
@@ -59,7 +58,7 @@ fn values(world: &World, child: &str) -> Vec<String> {
 
 fn task(name: &str) -> TreeSpec {
     let keys = [("command".into(), vec!["true"].into())].into_iter().collect();
-    spec_file::read_task(&name.parse().unwrap(), keys, ABANDON_AFTER, None)
+    pando_spec_file::read_task(&name.parse().unwrap(), keys, ABANDON_AFTER, None)
         .unwrap()
         .spec
 }

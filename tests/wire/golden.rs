@@ -5,9 +5,9 @@
 
 use std::path::Path;
 
+use pando_client::page::{PageReceipt, PageRequest, PageResponse};
 use pando_protocol::golden::Golden;
 use pando_protocol::message::{Answer, Call, Channel, Item};
-use pando_protocol::page::{PageReceipt, PageRequest, PageResponse};
 use pando_protocol::session::{LeaderWord, Obituary, ObituaryReply, RunnerWord};
 use pando_protocol::spec::TreeSpec;
 use pando_supervision::cluster::{Member, Node};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Change, DifferenceKind, Freshness};
-use pando_protocol::spec_file::SpecSources;
+use pando_spec_file::SpecSources;
 
 use crate::commands::diff::show_differences;
 use crate::commands::job::NextTimes;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
-use pando_protocol::client::certs::{Authority, CertsError, Issued};
-use pando_protocol::client::identity::Role;
+use pando_client::certs::{Authority, CertsError, Issued};
+use pando_client::identity::Role;
 use pando_protocol::ids::NodeName;
 
 use crate::connection::Reading;
@@ -253,7 +253,7 @@ fn holder(text: &str) -> Result<Holder, String> {
 
 #[cfg(test)]
 mod tests {
-    use pando_protocol::client::identity::Identity;
+    use pando_client::identity::Identity;
 
     use super::renew::{identity_folders_near, renew_folders};
     use super::*;

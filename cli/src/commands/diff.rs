@@ -11,7 +11,7 @@ use pando_protocol::ids::Path;
 use pando_protocol::json::DifferenceJson;
 use pando_protocol::message::{Difference, Freshness};
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::{ChangedValue, SpecSources, changed_values};
+use pando_spec_file::{ChangedValue, SpecSources, changed_values};
 
 use crate::commands::job::NextTimes;
 use crate::connection::{Connection, Reading, with};

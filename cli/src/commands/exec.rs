@@ -7,7 +7,7 @@ use clap::Args;
 use pando_protocol::ids::Path;
 use pando_protocol::on_demand::{ABANDON_AFTER, assignments};
 use pando_protocol::spec::{ExecTarget, TreeSpec, Work};
-use pando_protocol::spec_file::read_task;
+use pando_spec_file::read_task;
 use serde_json::json;
 
 use super::run::ending::{CUT_SHORT, TaskEnding};

@@ -19,7 +19,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use pando_protocol::ids::TreeName;
 use pando_protocol::on_demand::assignments;
-use pando_protocol::spec_file::{self, ReadOptions};
+use pando_spec_file::ReadOptions;
 
 use self::draft::{Child, Draft, Kind};
 use self::listening::{Listening, PortFlag};
@@ -216,7 +216,7 @@ fn ensure_valid(draft: &Draft) -> Result<()> {
         variables: draft.secrets.iter().map(|name| (name.clone(), String::new())).collect(),
         folder: Some("".into()),
     };
-    let Err(error) = spec_file::read_text(FILE, draft.text().as_bytes(), &options) else {
+    let Err(error) = pando_spec_file::read_text(FILE, draft.text().as_bytes(), &options) else {
         return Ok(());
     };
     // A line number would not help, because the file does not exist.

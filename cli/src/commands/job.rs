@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
-use pando_protocol::cron::CronTimes;
 use pando_protocol::ids::Path;
 use pando_protocol::job::{JobAction, JobRow};
 use pando_protocol::message::{Change, Difference, Freshness};
@@ -14,6 +13,7 @@ use pando_protocol::safe_text::one_line;
 use pando_protocol::schedule::describe_due;
 use pando_protocol::spec::{MAX_TIME, Pool, ProcessSpec, TreeSpec, Work};
 use pando_protocol::view::{NodeRow, NodeState};
+use pando_spec_file::cron::CronTimes;
 use tokio::time::Instant;
 
 use crate::connection::{Connection, Reading, SHORTEST_CALL, unconfirmed, with};

@@ -14,7 +14,7 @@ use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::TreeName;
 use pando_protocol::on_demand::ABANDON_AFTER;
-use pando_protocol::spec_file::{SpecSources, read_task};
+use pando_spec_file::{SpecSources, read_task};
 use ring::rand::{SystemRandom, generate};
 
 use self::ending::{CUT_SHORT, TaskEnding};

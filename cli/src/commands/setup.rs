@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use clap::Args;
-use pando_protocol::client::certs::{Authority, Issued};
-use pando_protocol::client::identity::{CA_FILE, Role};
-use pando_protocol::client::node_file::setting;
+use pando_client::certs::{Authority, Issued};
+use pando_client::identity::{CA_FILE, Role};
+use pando_client::node_file::setting;
+use pando_client::replace::FileReplacement;
 use pando_protocol::ids::NodeName;
 use pando_protocol::input::decode_text;
-use pando_protocol::replace::FileReplacement;
 use pando_protocol::spec::Label;
 
 use self::arguments::{Machine, PORT, label, machine};

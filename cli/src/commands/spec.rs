@@ -3,7 +3,7 @@
 use clap::{Args, ValueEnum};
 use pando_protocol::ids::TreeName;
 use pando_protocol::message::Freshness;
-use pando_protocol::spec_file::{to_json, to_toml};
+use pando_spec_file::{to_json, to_toml};
 
 use crate::connection::{Reading, with};
 use crate::context::Target;

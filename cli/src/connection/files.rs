@@ -9,7 +9,7 @@ use pando_protocol::files::{Checksum, FileCall, FileReply};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Call, Reply};
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::{LocalPackage, SpecSources};
+use pando_spec_file::{LocalPackage, SpecSources};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use pando_protocol::files::Checksum;
-use pando_protocol::spec_file::ImageName;
+use pando_spec_file::ImageName;
 use serde_json::Value;
 
 use super::manifest::{digest_in, files_of};

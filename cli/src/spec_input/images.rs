@@ -9,8 +9,8 @@ use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::message::Freshness;
 use pando_protocol::package::{Image, own_architecture};
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::{ImageName, SpecSources};
 use pando_protocol::view::ClusterRow;
+use pando_spec_file::{ImageName, SpecSources};
 
 use super::ports::warn_about_open_ports;
 use super::registry;

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use anyhow::{Result, bail};
 use pando_protocol::ids::Path;
 use pando_protocol::spec::{ProcessSpec, TreeSpec, Work};
-use pando_protocol::spec_file::SpecSources;
+use pando_spec_file::SpecSources;
 
 use crate::exit::Failure;
 use crate::stderr;

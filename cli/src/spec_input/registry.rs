@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, anyhow, bail};
 use pando_protocol::files::Checksum;
-use pando_protocol::spec_file::{ImageName, LocalPackage};
+use pando_spec_file::{ImageName, LocalPackage};
 use serde_json::Value;
 
 use super::image_cache::ImageCache;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use pando_protocol::human;
-use pando_protocol::spec_file::ImageName;
+use pando_spec_file::ImageName;
 use tokio::process::Command;
 use tokio::time::timeout;
 

@@ -10,8 +10,8 @@ use clap::Args;
 use pando_protocol::input::decode_text;
 use pando_protocol::on_demand::assignments;
 use pando_protocol::spec::MAX_COMMAND_BYTES;
-use pando_protocol::spec_file::SpecSources;
 use pando_protocol::variable_file::VariableFile;
+use pando_spec_file::SpecSources;
 
 use super::STANDARD_INPUT;
 use crate::{platform, stderr};

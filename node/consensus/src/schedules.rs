@@ -1,7 +1,7 @@
 //! Finds the scheduled messages that are due by the leader's wall clock, and computes the next cron times.
 
-use pando_protocol::cron::CronTimes;
 use pando_protocol::spec::{Missed, ScheduleSpec};
+use pando_spec_file::cron::CronTimes;
 use pando_supervision::state::schedules::{
     LaterTimes, NextTime, Schedule, ScheduleId, SchedulePosition, ScheduleStep, StepReason,
 };

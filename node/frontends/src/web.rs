@@ -26,9 +26,9 @@ mod widgets;
 
 use std::sync::Arc;
 
+use pando_client::page::{PageRequest, PageResponse};
 use pando_node_api::{Api, Caller};
 use pando_protocol::message::{Call, Freshness, Query, ViewAge};
-use pando_protocol::page::{PageRequest, PageResponse};
 use pando_protocol::rejection::Rejection;
 
 use self::action::Submitted;

@@ -11,7 +11,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::{fs, io};
 
-use pando_protocol::replace::FileReplacement;
+use pando_client::replace::FileReplacement;
 use rustix::process::{Resource, Rlimit};
 
 use crate::lock::LOCK_FILE;
@@ -105,7 +105,7 @@ pub(super) fn mark_this_process(limit: u64) {
     );
 }
 
-/// Gives this process a hard `RLIMIT_LOCKS`, by which [`pando_protocol::confined_peers`] recognizes it. Only root can
+/// Gives this process a hard `RLIMIT_LOCKS`, by which [`pando_client::confined_peers`] recognizes it. Only root can
 /// lift that limit again. It lies above every value of [`limit_of`].
 pub(super) fn mark_as_confined() -> io::Result<()> {
     let limit = rustix::process::getrlimit(Resource::Locks);

@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use pando_client::replace::FileReplacement;
 pub use pando_node_guard::remedy;
 use pando_protocol::disk::FolderUsage;
-use pando_protocol::replace::FileReplacement;
 use rustix::io::Errno;
 use tokio::time::Instant;
 

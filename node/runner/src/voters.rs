@@ -30,12 +30,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
+use pando_client::frames::{FrameError, FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_node_host::deadline::until_stopped;
 use pando_node_host::directory::Directory;
 use pando_node_host::threads::Pool;
 use pando_node_host::transport::detour::Detours;
 use pando_node_host::transport::{Lane, Peers, RevokedNodes};
-use pando_protocol::client::frames::{FrameError, FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;

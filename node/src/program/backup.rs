@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
+use pando_client::backup::writer::BackupWriter;
 use pando_node_api::encode_backup;
 use pando_node_consensus::storage::identity::{DataFolderError, StoppedFolder};
 use pando_node_consensus::survivor::missing_file;
 use pando_protocol::backup::BackupRecord;
-use pando_protocol::backup::writer::BackupWriter;
 use pando_protocol::files::Checksum;
 
 use crate::stopped_voter::{StoppedVoter, has_voted, read_state};

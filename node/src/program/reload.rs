@@ -4,8 +4,8 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use pando_client::{Client, ClientError};
 use pando_node_host::transport::node_port::local_address;
-use pando_protocol::client::{Client, ClientError};
 use pando_protocol::handover::{HANDOVER_LEASE, HandoverStage, HandoverStatus, HandoverStep};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Call, Reply};

@@ -10,11 +10,11 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
-use pando_protocol::client::identity::{CA_FILE, CERTIFICATE_FILE, Identity, IdentityFiles, KEY_FILE, PeerName};
-use pando_protocol::client::node_file::{MAX_NODE_FILE, NodeFile, setting};
+use pando_client::identity::{CA_FILE, CERTIFICATE_FILE, Identity, IdentityFiles, KEY_FILE, PeerName};
+use pando_client::node_file::{MAX_NODE_FILE, NodeFile, setting};
+use pando_client::replace::FileReplacement;
 use pando_protocol::fixed_texts::reason_in_node_error;
 use pando_protocol::input::decode_text;
-use pando_protocol::replace::FileReplacement;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 

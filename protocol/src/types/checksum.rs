@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Checksum(pub [u8; 32]);
 
-#[cfg(any(feature = "client", feature = "spec-files"))]
+#[cfg(feature = "hashes")]
 impl Checksum {
     /// The checksum of this content.
     pub fn of(content: &[u8]) -> Self {
@@ -17,7 +17,7 @@ impl Checksum {
     }
 }
 
-#[cfg(any(feature = "client", feature = "spec-files"))]
+#[cfg(feature = "hashes")]
 impl From<ring::digest::Digest> for Checksum {
     fn from(sha256: ring::digest::Digest) -> Self {
         Self(std::array::from_fn(|index| sha256.as_ref()[index]))

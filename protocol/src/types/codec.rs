@@ -169,7 +169,7 @@ pub fn frame_behind(value: &impl Serialize, rest: &[u8]) -> Result<Vec<u8>, Code
 
 /// Appends a length-prefixed frame to `frames`. The frame holds the encoding of `value`, followed by the already
 /// encoded bytes `rest`. After an error, `frames` ends with an incomplete frame.
-pub(crate) fn append_frame(frames: &mut Vec<u8>, value: &impl Serialize, rest: &[u8]) -> Result<(), CodecError> {
+pub fn append_frame(frames: &mut Vec<u8>, value: &impl Serialize, rest: &[u8]) -> Result<(), CodecError> {
     let start = frames.len();
     frames.extend_from_slice(&[0; LENGTH_BYTES]);
     writer::write(frames, value, u32::MAX).map_err(CodecError::malformed)?;

@@ -1,7 +1,7 @@
 //! Defines the names and ranges of the fields of a cron expression, for use in errors and warnings.
 
 /// One field, with its lowest and its highest value.
-pub(crate) struct CronField {
+pub struct CronField {
     name: &'static str,
     low: u32,
     high: u32,
@@ -43,7 +43,7 @@ static FIELDS: [CronField; 6] = [
 
 /// Splits a cron expression, and pairs each word with its field, such as the minute. Returns `None` unless there are
 /// five or six words.
-pub(crate) fn fields(expression: &str) -> Option<Vec<(&str, &'static CronField)>> {
+pub fn fields(expression: &str) -> Option<Vec<(&str, &'static CronField)>> {
     let texts: Vec<&str> = expression.split_whitespace().collect();
     let skipped = FIELDS.len().checked_sub(texts.len()).filter(|skipped| *skipped <= 1)?;
     Some(texts.into_iter().zip(&FIELDS[skipped..]).collect())
@@ -61,10 +61,9 @@ pub(crate) fn long_step(expression: &str) -> Option<String> {
     })
 }
 
-#[cfg(feature = "spec-files")]
 impl CronField {
     /// The error message for a text that this field does not accept.
-    pub(crate) fn mistake(&self, text: &str) -> String {
+    pub fn mistake(&self, text: &str) -> String {
         let Self { name, low, high } = self;
         let backwards = text.split(',').find_map(|part| {
             let (from, to) = part.split('/').next()?.split_once('-')?;

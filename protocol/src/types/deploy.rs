@@ -18,7 +18,6 @@ pub const HIDDEN: &str = "\0";
 
 /// A request about planned work.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum PlannedChange {
     /// Moves children to other nodes. The workers of a pool take turns, so that the pool keeps serving. A move is
     /// skipped if its child no longer runs on the node `from`.
@@ -74,7 +73,6 @@ pub struct Move {
 
 /// The goal for which the cluster proposes moves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum MoveGoal {
     /// The goal is to spread children evenly over the nodes. A path limits this to the children at and below it.
     Rebalance(Option<Path>),
@@ -88,7 +86,6 @@ pub enum MoveGoal {
 
 /// The progress of the updates and moves at and below a path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Deployment {
     /// Whether the children are ready.
     pub settled: Settled,

@@ -14,7 +14,6 @@ pub const MAX_FOLDERS: usize = 1_000;
 
 /// The disk of a node's data folder. All sizes are in bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DiskUsage {
     /// The size of the disk.
     pub size: u64,
@@ -38,7 +37,6 @@ pub struct DiskUsage {
 
 /// The working folder of a child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct FolderUsage {
     /// The child. If a whole supervisor is gone, this is its path.
     pub path: Path,
@@ -68,7 +66,6 @@ impl FolderUsage {
 
 /// The content that the current and the kept specs name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct NamedContent {
     /// The files, and the pieces of packages.
     pub files: BTreeSet<Checksum>,

@@ -156,16 +156,13 @@ pub fn reason_in_node_error(line: &str) -> &str {
 }
 
 /// The description of a peer whose certificate comes from another CA.
-#[cfg(feature = "client")]
-pub(crate) const OTHER_AUTHORITY: &str = "its certificate was made by another CA than ours";
+pub const OTHER_AUTHORITY: &str = "its certificate was made by another CA than ours";
 /// The start of the description of a peer that refuses our certificate.
-#[cfg(feature = "client")]
-pub(crate) const CERTIFICATE_REFUSED: &str = "the other side refuses the certificate shown";
+pub const CERTIFICATE_REFUSED: &str = "the other side refuses the certificate shown";
 
 /// Whether the description of a lost connection says that the two sides do not accept each other's certificates. In
 /// that case, the node is running, but the client has the wrong identity. `ClientError::Unreachable` holds only texts.
-#[cfg(feature = "client")]
-pub(crate) fn is_certificate_mismatch(described: &str) -> bool {
+pub fn is_certificate_mismatch(described: &str) -> bool {
     described == OTHER_AUTHORITY || described.starts_with(CERTIFICATE_REFUSED)
 }
 

@@ -33,7 +33,6 @@ pub enum HandoverStep {
 
 /// What a node reports about its handover.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct HandoverStatus {
     /// The build that the node runs.
     pub running: String,

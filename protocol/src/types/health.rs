@@ -10,7 +10,6 @@ use crate::types::view::{Kind, State, TreeRow, Verdict};
 
 /// The health of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Health<'a> {
     /// The word in JSON, such as `healthy` or the kind of a problem.
     pub name: &'a str,

@@ -78,7 +78,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Reads one or more pairs of a number and a unit, as nanoseconds. Specs and flags both use this.
-pub(crate) fn parse_nanos(text: &str) -> Option<u128> {
+pub fn parse_nanos(text: &str) -> Option<u128> {
     let mut rest = text.trim();
     let mut nanos = 0_u128;
     loop {

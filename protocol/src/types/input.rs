@@ -8,8 +8,6 @@ use std::path::PathBuf;
 
 use crate::types::ids::{BadName, Path};
 use crate::types::signal::Signal;
-#[cfg(feature = "spec-files")]
-pub use crate::types::spelling::nearest;
 
 /// Checks the `host:port` at which a node is reached, without resolving the host. The error says what to write instead.
 pub fn address(text: &str) -> Result<String, String> {
@@ -99,19 +97,16 @@ pub fn misleading_path(path: &str) -> Option<&'static str> {
 }
 
 /// Why a path is [misleading](misleading_path).
-pub(crate) struct PathMistake {
+pub struct PathMistake {
     /// The description of the problem without any advice, for error messages that add their own.
-    #[cfg_attr(
-        not(feature = "spec-files"),
-        expect(dead_code, reason = "only the reader of spec files needs it")
-    )]
     pub problem: &'static str,
     /// The problem, followed by the usual advice.
     pub message: &'static str,
 }
 
 impl PathMistake {
-    pub(crate) fn of(path: &str) -> Option<Self> {
+    /// Finds the mistake of a path, if it has one.
+    pub fn of(path: &str) -> Option<Self> {
         macro_rules! mistake {
             ($problem:literal, $advice:literal) => {
                 Some(Self {

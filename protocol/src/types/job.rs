@@ -11,7 +11,6 @@ pub const SCHEDULED_FOR_VARIABLE: &str = "PANDO_SCHEDULED_FOR";
 
 /// What an operator asks of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum JobAction {
     /// Starts a run now. It is refused while the last run has not ended.
     Run,
@@ -26,7 +25,6 @@ pub enum JobAction {
 /// One job in `pando job ls`. All times are milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct JobRow {
     /// The path of the job.
     pub path: Path,

@@ -23,7 +23,6 @@ pub fn check_expiry(expires: Duration) -> Result<(), String> {
 /// A request to send messages to a mailbox. Unlike the older `Change::Send`, it can schedule a message for later and
 /// also ask for the worker's reply. A node can also make this request on behalf of one of its children.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Sending {
     /// The worker or pool.
     pub to: Path,
@@ -122,7 +121,6 @@ impl NewMessage {
 /// ([`Hand`](crate::mail::Hand)), a [`MessageRow`](crate::mail::MessageRow) or a
 /// [`DeadLetterRow`](crate::mail::DeadLetterRow), because new fields in those public structs would break programs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Marks {
     /// The key.
     pub key: Option<String>,
@@ -175,7 +173,6 @@ pub fn state_weight(key: &str, state: &Payload) -> u64 {
 /// A key that has state or messages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct KeyRow {
     /// The key.
     pub key: String,
@@ -194,7 +191,6 @@ pub struct KeyRow {
 /// Counts of the keys in a mailbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct KeySummary {
     /// The keys that have state.
     pub states: u64,

@@ -11,7 +11,6 @@ pub const VOLUMES: &str = ".volumes";
 
 /// Data that a change leaves behind on a node. It is displayed as a warning.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LeftData {
     /// The child that has written the data.
     pub path: Path,
@@ -23,7 +22,6 @@ pub struct LeftData {
 
 /// Which data a change leaves behind. A relative path begins in the child's own folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum LeftKind {
     /// The child is removed, and leaves its own folder.
     Folder,
@@ -53,7 +51,6 @@ pub enum LeftKind {
 
 /// Asks a node which volumes of a child hold data that its next spec does not use. Paths are those in the container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct VolumeQuestion {
     /// The child.
     pub child: Path,

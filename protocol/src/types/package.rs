@@ -27,7 +27,6 @@ pub const OWN_FOLDER_IN_CONTAINER: &str = "/pando";
 /// A set of files that is transferred as one stream of bytes, such as a folder, an archive or a container image. A node
 /// unpacks it once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Package {
     /// The folder below the child's own folder that gets the files. It is empty for that folder itself.
     pub to: String,
@@ -114,7 +113,6 @@ fn is_tar_header(block: &[u8]) -> bool {
 
 /// The container in which a child runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Image {
     /// The archive of the image.
     pub archive: Package,
@@ -146,7 +144,6 @@ impl Image {
 
 /// The place of an image in a registry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ImageOrigin {
     /// The name as the spec gives it, such as `postgres:17`.
     pub name: String,
@@ -174,7 +171,6 @@ pub fn own_architecture() -> &'static str {
 
 /// A file or folder of the node that a container sees.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Mount {
     /// The absolute path on the node, or a path below the child's own folder.
     pub from: String,

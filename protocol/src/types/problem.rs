@@ -16,7 +16,6 @@ pub const TOO_MANY: &str = "too_many_problems";
 /// One thing that needs the attention of an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema), schema(as = ClusterProblem))]
-#[non_exhaustive]
 pub struct Problem {
     /// Identifies the problem for as long as it lasts, even if its kind or its severity changes.
     pub id: String,

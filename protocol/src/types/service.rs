@@ -43,7 +43,6 @@ impl ServiceRoutes {
 
 /// The routes, together with the options that say how each service treats its clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RoutingTable {
     /// The routes.
     pub routes: ServiceRoutes,
@@ -71,7 +70,6 @@ impl Deref for RoutingTable {
 
 /// How a node treats the clients of one service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ServiceTerms {
     /// The networks from which clients may connect. An empty list allows all clients.
     pub allow: Vec<IpNetwork>,

@@ -249,7 +249,6 @@ pub enum Observation {
 
 /// What has changed around a node since one of its earlier sessions began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Surroundings {
     /// The node holds the same lock file, with the same user and machine id. Only its PID namespace or boot differs, as
     /// in a restarted container.
@@ -265,7 +264,6 @@ pub enum Surroundings {
 /// One or more restarts of a child that a node made by itself while it was cut off from the cluster. The run keeps its
 /// incarnation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LocalRestart {
     /// The child.
     pub path: Path,

@@ -29,6 +29,7 @@ mod expansion;
 pub(crate) mod files;
 mod flat;
 mod health;
+mod images;
 pub(crate) mod job;
 mod label;
 mod limits;
@@ -43,8 +44,7 @@ mod sleep;
 pub(crate) mod warnings;
 
 pub use check::SpecMistake;
-#[cfg(all(feature = "json", feature = "spec-files"))]
-pub(crate) use check::Written;
+pub use check::Written;
 pub use clients::{IpNetwork, MAX_NETWORKS, ProxyProtocol};
 pub use confine::{CHANGED_HOME, Confine, NodeConfinement, OWN_HOME, advice_on_denial};
 pub use cycles::find_cycle;
@@ -54,6 +54,7 @@ pub use expansion::expand_variables;
 pub use health::{
     CheckHeaders, CheckOptions, LivenessCheck, LivenessSpec, NetworkCheck, ReadyOptions, Recheck, UNSET_READY_WITHIN,
 };
+pub use images::NOT_PULLED;
 pub use label::Label;
 pub use limits::{Enforcement, NodeAbilities, ResourceLimits, RunAs};
 pub use mailbox::{Attempts, MailboxSpec};
@@ -63,6 +64,7 @@ pub use rate::{DeliveryRate, MAX_RATE};
 pub use recover::{Recover, RecoverPace};
 pub use schedule::{MAX_SCHEDULES, Missed, ScheduleSpec};
 pub use sleep::SleepSpec;
+pub use warnings::daemons::script_warning;
 
 pub use crate::types::signal::Signal;
 

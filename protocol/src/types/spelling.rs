@@ -13,7 +13,7 @@ pub fn nearest<'w>(word: &str, known: impl Iterator<Item = &'w str>) -> Option<S
 }
 
 /// Whether at most one letter is wrong, missing, added or swapped. Case does not count.
-pub(crate) fn is_one_typo_from(word: &str, known: &str) -> bool {
+pub fn is_one_typo_from(word: &str, known: &str) -> bool {
     word.len() <= known.len() + 4 && strsim::damerau_levenshtein(&word.to_lowercase(), &known.to_lowercase()) <= 1
 }
 

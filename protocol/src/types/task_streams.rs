@@ -16,7 +16,6 @@ pub const CHUNK_BYTES: usize = 256 << 10;
 
 /// A request about the streams of one run of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TaskCall {
     /// The process of the task.
     pub path: Path,
@@ -43,7 +42,6 @@ impl TaskCall {
 /// What a client does with the standard input or output of a task. A node answers within about a second, even if the
 /// task has read or written nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum StreamStep {
     /// Asks for the task's output, which the node holds in pieces that are numbered from 0. The answer begins at the
     /// piece with this number, and the node forgets all earlier pieces.
@@ -67,7 +65,6 @@ pub struct WindowSize {
 
 /// The answer to a [`TaskCall`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum TaskReply {
     /// The next pieces of output. The list is empty if the task has written nothing new.
     Output(Vec<OutputPiece>),
@@ -85,7 +82,6 @@ pub enum TaskReply {
 
 /// Bytes that a task has written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct OutputPiece {
     /// Whether the bytes come from standard error.
     pub is_stderr: bool,

@@ -45,7 +45,6 @@ pub enum TokenChange {
 
 /// The revoked certificates of one name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Revocation {
     /// The name in the certificates.
     pub name: NodeName,
@@ -79,7 +78,6 @@ pub struct TokenRow {
 /// A token without its secret, as lists show it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema), schema(as = TokenRow))]
-#[non_exhaustive]
 pub struct ListedToken {
     /// The name that events show.
     pub name: TokenName,
@@ -146,7 +144,7 @@ impl From<TokenRole> for Role {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TokenHash(pub [u8; 32]);
 
-#[cfg(feature = "client")]
+#[cfg(feature = "hashes")]
 impl TokenHash {
     /// The hash of this secret.
     pub fn of(secret: &str) -> Self {
@@ -157,7 +155,7 @@ impl TokenHash {
 
 /// Generates the random secret of a new token. It begins with `pando_`, so that secret scanners can recognize a leaked
 /// one.
-#[cfg(feature = "client")]
+#[cfg(feature = "hashes")]
 pub fn new_secret() -> std::io::Result<String> {
     let random = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());
     let bytes = random

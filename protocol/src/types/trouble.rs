@@ -8,7 +8,6 @@ use crate::types::ids::{NodeName, Path};
 /// Something that slows the cluster down or puts it at risk.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct Trouble {
     /// The kind of trouble: `slow_disk`, `log_stalled`, `voter_behind`, `wrong_clock`, `tcp_blocked`, `broken_link`,
     /// `certificate_expires`, `voter_silent`, `twin_refused`, `foreign_node`, `token_expires`,

@@ -6,7 +6,6 @@ use crate::types::spec::MAX_COMMAND_BYTES;
 
 /// The content of a file of the spec key `env_file`. Errors and warnings never quote a line, which may hold a secret.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct VariableFile {
     /// The names and values, in their order.
     pub variables: Vec<(String, String)>,

@@ -285,7 +285,6 @@ pub struct StartFailure {
 /// A node that gets new children only if no healthy node can take them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct AvoidedNode {
     /// The node.
     pub node: NodeName,

@@ -12,6 +12,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use pando_client::identity::{Identity, IdentityFiles, Role};
+use pando_client::quic::{self, Tuning};
 use pando_node::config::{NetworkProfile, Times};
 use pando_node_api::SampleTimer;
 use pando_node_guard::messages::{FromGuard, Renewal};
@@ -25,8 +27,6 @@ use pando_node_runner::record::scope::ProcessScope;
 use pando_node_runner::voters::connect;
 use pando_node_runner::{ChildEvent, ChildOrder, Facts, Feeds, LeaseTimes, Processes, RunStart, Runner};
 use pando_node_telemetry::trends::{Metric, NodeSample};
-use pando_protocol::client::identity::{Identity, IdentityFiles, Role};
-use pando_protocol::client::quic::{self, Tuning};
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::session::{NodeRole, Observation};
 use pando_tests::cluster::{Cluster, SOON, name};

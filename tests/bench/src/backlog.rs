@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use pando_protocol::client::{Client, Producer};
+use pando_client::Client;
 use pando_protocol::mail::NewMessage;
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
 use pando_tests::cluster::path;
@@ -13,6 +13,7 @@ use super::cost::written_bytes;
 use super::load::{LIMIT, Load, MAILBOX, publish};
 use super::measured::Measured;
 use super::rows::Row;
+use crate::producer::Producer;
 
 const PAYLOAD: usize = 4 << 10;
 /// The messages of one round have 100 MiB.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::client::Client;
-use pando_protocol::page::PageRequest;
+use pando_client::Client;
+use pando_client::page::PageRequest;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at};
 

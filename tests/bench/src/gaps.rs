@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use pando_protocol::client::Client;
+use pando_client::Client;
 use pando_protocol::message::{Change, Reply};
 use rustix::process::Signal;
 use tokio::task::JoinSet;

@@ -6,7 +6,6 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::client::Producer;
 use pando_protocol::mail::NewMessage;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
@@ -15,6 +14,7 @@ use super::load::{LIMIT, Load, MAILBOX, durable, message};
 use super::measured::Measured;
 use super::rows::Row;
 use super::worker::{Handled, now};
+use crate::producer::Producer;
 use pando_tests::cluster::path;
 
 /// Between two messages: 500 a second, as the peers' clients send them.

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use pando_protocol::client::{Client, Pending, Producer};
+use pando_client::Client;
 use pando_protocol::mail::{MailboxRow, NewMessage};
 use pando_protocol::message::{Change, Found, Query};
 
 use pando_tests::cluster::{Cluster, path};
+
+use crate::producer::{Pending, Producer};
 
 /// Messages that a worker holds at once.
 pub const PREFETCH: u32 = 100;

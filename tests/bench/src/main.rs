@@ -48,6 +48,7 @@ mod over_http;
 mod page;
 mod peers;
 mod poison;
+mod producer;
 mod python;
 mod restart;
 mod rows;

@@ -1,12 +1,12 @@
 //! Queries a stored state or a running cluster, and returns JSON as the command line prints it.
 
+use pando_client::Client;
 use pando_node_api::handlers::reports;
-use pando_protocol::client::Client;
 use pando_protocol::json::{DeadLetterJson, MessageJson};
 use pando_protocol::mail::StatusReport;
 use pando_protocol::message::{Call, Found, Freshness, Query, Reply};
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::to_toml;
+use pando_spec_file::to_toml;
 use pando_supervision::Cluster;
 use pando_tests::cluster::{SOON, path};
 use pando_tests::wait::wait_until;

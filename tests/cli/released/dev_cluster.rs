@@ -7,8 +7,8 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 
-use pando_protocol::client::Client;
-use pando_protocol::client::identity::Identity;
+use pando_client::Client;
+use pando_client::identity::Identity;
 use pando_protocol::message::Query;
 use pando_supervision::RULES;
 use pando_tests::cluster::{SOON, Timers};

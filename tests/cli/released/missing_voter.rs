@@ -3,9 +3,9 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use pando_protocol::client::Client;
-use pando_protocol::client::certs::Authority;
-use pando_protocol::client::identity::{Identity, Role};
+use pando_client::Client;
+use pando_client::certs::Authority;
+use pando_client::identity::{Identity, Role};
 use pando_protocol::message::Query;
 use pando_tests::cluster::{NodeProcess, SHIPPED_LOGS, SOON, Timers, name, path, sleepers};
 use pando_tests::wait::wait_until;

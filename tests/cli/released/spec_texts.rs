@@ -1,7 +1,7 @@
 //! Checks the text that `pando spec` prints for the stored trees of a release.
 
 use pando_protocol::message::Query;
-use pando_protocol::spec_file::{changed_values, to_toml};
+use pando_spec_file::{changed_values, to_toml};
 use pando_tests::rules::specs::spec_of;
 use tempfile::TempDir;
 

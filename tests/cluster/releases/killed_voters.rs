@@ -7,9 +7,9 @@ use std::fs::{self, File};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use pando_client::Client;
 use pando_node_consensus::storage::log::{LogOptions, LogStore};
 use pando_node_consensus::storage::snapshot::format::Reader;
-use pando_protocol::client::Client;
 use pando_protocol::mail::{MailboxRow, NewMessage};
 use pando_protocol::message::{Change, Found, MailChanged, Query};
 use pando_supervision::RULES;

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use pando_client::frames::FrameBuffer;
+use pando_client::page::PageRequest;
 use pando_node_host::transport::cluster_id_check::Handshake;
-use pando_protocol::client::frames::FrameBuffer;
-use pando_protocol::codec::{CodecError, FRAME_LIMIT, LENGTH_BYTES, decode, encode};
+use pando_protocol::codec::{FRAME_LIMIT, LENGTH_BYTES, decode, encode};
 use pando_protocol::message::{Answer, Call, Change, Found, Item, Query};
-use pando_protocol::page::PageRequest;
 use pando_protocol::session::{LeaderWord, Obituary, RunnerWord};
 use pando_protocol::spec::TreeSpec;
 use pando_supervision::parts::Part;
@@ -88,7 +88,7 @@ fn tree(bytes: &[u8]) -> bool {
         return false;
     };
     match tree.check() {
-        Ok(()) => _ = tree.warnings(),
+        Ok(()) => _ = pando_spec_file::warnings(&tree),
         Err(mistakes) => assert!(!mistakes.is_empty()),
     }
     true

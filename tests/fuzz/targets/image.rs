@@ -7,7 +7,7 @@ use std::path::Path;
 use pando_node_guard::container::{ImageSettings, SETTINGS_FILE};
 use pando_protocol::files::Checksum;
 use pando_protocol::package::PackageKind;
-use pando_protocol::spec_file::{ReadOptions, read_file};
+use pando_spec_file::{ReadOptions, read_file};
 use serde_json::{Value, json};
 
 use super::Parser;

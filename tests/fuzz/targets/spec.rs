@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pando_protocol::codec::{FRAME_LIMIT, encode};
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::{ReadOptions, SpecFileError, read_text};
+use pando_spec_file::{ReadOptions, SpecFileError, read_text};
 
 use super::Parser;
 use super::codec::round_trip;
@@ -33,7 +33,7 @@ fn spec(file_name: &str, bytes: &[u8]) -> bool {
     match read_text(file_name, bytes, &ReadOptions::default()).map(|sources| sources.spec) {
         Ok(tree) => {
             assert_eq!(tree.check(), Ok(()));
-            tree.warnings();
+            pando_spec_file::warnings(&tree);
             assert_eq!(
                 round_trip::<TreeSpec>(&encode::<FRAME_LIMIT>(&tree).unwrap()),
                 Some(tree)

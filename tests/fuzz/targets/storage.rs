@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::Path;
 
-use pando_protocol::backup::file::{BackupEncoder, BackupReader};
+use pando_client::backup::file::{BackupEncoder, BackupReader};
 use pando_protocol::backup::{BackupRecord, BackupSummary};
 use pando_protocol::codec::{SECTION_LIMIT, decode};
 use pando_supervision::RULES;

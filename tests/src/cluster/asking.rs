@@ -1,6 +1,6 @@
 //! Queries and changes a test cluster, and waits for its states.
 
-use pando_protocol::client::ClientError;
+use pando_client::ClientError;
 use pando_protocol::message::{Call, Change, Changed, Found, Freshness, Item, Query, Reply, Settled};
 use pando_protocol::problem::Problem;
 use pando_protocol::rejection::Rejection;

@@ -2,7 +2,6 @@
 
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::on_demand::{ABANDON_AFTER, OnDemandChange};
-use pando_protocol::spec_file;
 use pando_protocol::token::{TokenChange, TokenHash, TokenRole};
 use pando_rules_harness::rules::load::Load;
 use pando_rules_harness::rules::on_demand::{despawn, spawn};
@@ -94,7 +93,7 @@ fn only_a_task_that_was_not_renewed_in_time_is_deleted() {
     world.apply(&written("name = 'tree'", &[("a", "")]));
     for name in ["left", "renewed"] {
         let keys = [("command".into(), vec!["true"].into())].into_iter().collect();
-        let task = spec_file::read_task(&name.parse().unwrap(), keys, ABANDON_AFTER, None);
+        let task = pando_spec_file::read_task(&name.parse().unwrap(), keys, ABANDON_AFTER, None);
         world.apply(&task.unwrap().spec);
     }
     world.advance(ms(1_000));

@@ -8,7 +8,7 @@ use anyhow::{Context, anyhow, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
-use pando_protocol::client::tls;
+use pando_client::tls;
 use pando_protocol::safe_text::one_line;
 use percent_encoding::percent_decode_str;
 use tokio::sync::oneshot;

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use futures_util::{StreamExt, stream};
-use pando_protocol::client::certs::Authority;
-use pando_protocol::client::identity::{Identity, IdentityError, PeerName, Role};
+use pando_client::certs::Authority;
+use pando_client::identity::{Identity, IdentityError, PeerName, Role};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Freshness;
 use pando_protocol::token::Revocation;

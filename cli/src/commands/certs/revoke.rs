@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use pando_protocol::client::identity::{Identity, Role};
+use pando_client::identity::{Identity, Role};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::{Call, Change, Freshness, Item};
 use pando_protocol::token::{Revocation, TokenChange};

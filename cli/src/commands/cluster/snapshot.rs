@@ -8,8 +8,8 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use pando_client::backup::restore::VerifiedBackup;
 use pando_protocol::backup::BackupSummary;
-use pando_protocol::backup::restore::VerifiedBackup;
 use pando_protocol::ids::TreeName;
 use pando_protocol::safe_text::one_line;
 

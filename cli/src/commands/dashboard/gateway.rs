@@ -9,9 +9,9 @@ use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{Request, State};
 use axum::response::Response;
-use pando_protocol::client::identity::Identity;
-use pando_protocol::client::{Client, tls};
-use pando_protocol::page::{self, MAX_FORM, PageRequest, PageResponse};
+use pando_client::identity::Identity;
+use pando_client::page::{self, MAX_FORM, PageRequest, PageResponse};
+use pando_client::{Client, tls};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 

@@ -8,8 +8,8 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use pando_protocol::client::certs::Authority;
-use pando_protocol::client::identity::Role;
+use pando_client::certs::Authority;
+use pando_client::identity::Role;
 use pando_protocol::ids::NodeName;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::Signal;

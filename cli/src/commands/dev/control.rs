@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use anyhow::{Context as _, anyhow};
-use pando_protocol::confined_peers::may_be_confined;
+use pando_client::confined_peers::may_be_confined;
 use pando_protocol::ids::NodeName;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};

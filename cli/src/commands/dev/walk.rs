@@ -8,7 +8,7 @@ use anyhow::Context;
 use pando_protocol::ids::{self, NodeName};
 use pando_protocol::session::NodeRole;
 use pando_protocol::spec::{SupervisorSpec, TreeSpec, Work};
-use pando_protocol::spec_file::{ReadOptions, read_file};
+use pando_spec_file::{ReadOptions, read_file};
 
 use super::layout::{self, DevLayout};
 use crate::exit::Failure;
@@ -167,7 +167,7 @@ command = ["sh", "-c", "echo working; sleep 20; echo 'enough for now' >&2; exit 
 
 #[cfg(test)]
 mod tests {
-    use pando_protocol::spec_file::read_text;
+    use pando_spec_file::read_text;
 
     use super::super::layout::NodePlan;
     use super::*;

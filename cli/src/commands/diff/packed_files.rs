@@ -7,7 +7,7 @@ use pando_protocol::files::{FileCall, FileReply};
 use pando_protocol::ids::Path;
 use pando_protocol::package::{Package, PackageKind};
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::SpecSources;
+use pando_spec_file::SpecSources;
 
 use super::listing::{describe, files_in};
 use crate::connection::Connection;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use pando_protocol::spec_file::Exclusion;
+use pando_spec_file::Exclusion;
 
 /// `apply` never sends the first, and a program needs the second.
 const NOT_NAMED: [&str; 2] = ["__pycache__", "node_modules"];

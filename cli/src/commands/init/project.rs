@@ -5,8 +5,8 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use pando_protocol::client::certs::CA_KEY_FILE;
-use pando_protocol::client::identity::{CA_FILE, KEY_FILE};
+use pando_client::certs::CA_KEY_FILE;
+use pando_client::identity::{CA_FILE, KEY_FILE};
 use pando_protocol::package::MAX_PACKAGE_FILES;
 
 use super::draft::Draft;

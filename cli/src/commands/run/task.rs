@@ -13,8 +13,8 @@ use pando_protocol::on_demand::OnDemandChange;
 use pando_protocol::pauses::Pauses;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::{TreeSpec, Work};
-use pando_protocol::spec_file::task_path;
 use pando_protocol::view::{Explanation, State, TreeRow};
+use pando_spec_file::task_path;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use pando_client::identity::{self, PeerName, Role};
 use pando_node_host::transport::IncomingStream;
-use pando_protocol::client::identity::{self, PeerName, Role};
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::handover::HandoverStep;
 use pando_protocol::human;

@@ -21,8 +21,8 @@ use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::role::Role;
 use pando_protocol::spec::{Pool, SupervisorSpec, Work};
-use pando_protocol::spec_file::task_path;
 use pando_protocol::token::TokenRefusal;
+use pando_spec_file::task_path;
 
 use crate::Caller;
 

@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt, stream};
+use pando_client::frames::FrameReader;
 use pando_node_consensus::control::Control;
 use pando_node_host::peer::{AwaitedReply, PeerCall};
 use pando_node_host::transport::detour::Detours;
 use pando_node_host::transport::{IncomingStream, Lane};
-use pando_protocol::client::frames::FrameReader;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::{Asked, Call, Channel, Found, Freshness, Query, Reply};
 use pando_supervision::{Cluster, mail};

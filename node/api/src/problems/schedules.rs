@@ -1,10 +1,10 @@
 //! Finds cron schedules that skip times because the clock was set back.
 
 use pando_node_consensus::troubles::TroubleKind;
-use pando_protocol::cron::CronTimes;
 use pando_protocol::problem::Problem;
 use pando_protocol::problem::Severity::Warning;
 use pando_protocol::timestamp;
+use pando_spec_file::cron::CronTimes;
 use pando_supervision::check::is_held_or_removed;
 use pando_supervision::state::schedules::ScheduleId;
 

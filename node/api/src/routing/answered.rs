@@ -2,9 +2,9 @@
 //! A transport that uses Pando's codec passes encoded answers on, and other transports decode them.
 
 use bytes::Bytes;
+use pando_client::frames::{FrameError, FrameReader};
 use pando_node_host::memory::Reserved;
 use pando_node_host::threads::Pool;
-use pando_protocol::client::frames::{FrameError, FrameReader};
 use pando_protocol::codec::{self, ANSWER_LIMIT};
 use pando_protocol::message::{Answer, Reply};
 use pando_protocol::rejection::Rejection;

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use pando_client::frames::FrameError;
 use pando_node_consensus::admission::weight;
 use pando_node_consensus::slow_leader;
 use pando_node_host::memory::{Capacity, Reserved};
 use pando_node_host::peer::{PeerAnswer, PeerCall};
 use pando_node_host::threads::Pool;
 use pando_node_host::transport::IncomingStream;
-use pando_protocol::client::frames::FrameError;
 use pando_protocol::codec::{self, ANSWER_LIMIT};
 use pando_protocol::message::{Call, Item};
 use pando_protocol::rejection::Rejection;

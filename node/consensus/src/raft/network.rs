@@ -29,9 +29,9 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::{AnyError, EntryPayload, OptionalSend};
+use pando_client::frames::{FrameReader, FrameWriter, Traffic};
 use pando_node_host::threads::DiskThreads;
 use pando_node_host::transport::peers::{Lane, Peers};
-use pando_protocol::client::frames::{FrameReader, FrameWriter, Traffic};
 use pando_protocol::codec;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;

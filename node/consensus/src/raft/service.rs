@@ -21,12 +21,12 @@ use futures_util::{StreamExt, stream};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteRequest};
 use openraft::{RaftState, Snapshot};
+use pando_client::frames::{FrameReader, FrameWriter};
+use pando_client::identity::PeerName;
+use pando_client::quic::Purpose;
 use pando_node_host::directory::Directory;
 use pando_node_host::threads::{DiskThreads, Pool};
 use pando_node_host::transport::server::IncomingStream;
-use pando_protocol::client::frames::{FrameReader, FrameWriter};
-use pando_protocol::client::identity::PeerName;
-use pando_protocol::client::quic::Purpose;
 use pando_protocol::ids::NodeName;
 use pando_protocol::session::Members;
 use tokio::time::{interval, timeout};
@@ -491,7 +491,7 @@ const APPEND: usize = 64 << 20;
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
-    use pando_protocol::client::identity::Role;
+    use pando_client::identity::Role;
 
     use super::super::types::Voter;
     use super::*;

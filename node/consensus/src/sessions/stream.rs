@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdMap;
+use pando_client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_node_host::transport::IncomingStream;
 use pando_protocol::added::OLDEST_LIVE_RULES;
-use pando_protocol::client::frames::{FrameReader, FrameWriter, SENT_TOGETHER};
 use pando_protocol::codec::{self, CodecError, FRAME_LIMIT};
 use pando_protocol::ids::{Incarnation, NodeName, SessionId};
 use pando_protocol::mail::Settlement;

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use pando_protocol::replace::FileReplacement;
+use pando_client::replace::FileReplacement;
 
 use super::identity::{DATA_NAMES, IDENTITY, lock_if_present};
 use super::{folder, last_entry};

@@ -25,9 +25,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use pando_client::replace::FileReplacement;
 use pando_node_host::disk::remedy;
 use pando_protocol::ids::NodeName;
-use pando_protocol::replace::FileReplacement;
 
 use super::error::{StorageError, unreadable};
 use super::folder;

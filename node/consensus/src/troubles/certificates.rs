@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use pando_protocol::client::identity::Identity;
+use pando_client::identity::Identity;
 use pando_protocol::trouble::Trouble;
 use pando_protocol::{human, sentences};
 

@@ -7,8 +7,8 @@ use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use pando_protocol::rejection::Rejection;
-use pando_protocol::spec_file::SpecFileError;
 use pando_protocol::token::TokenRefusal;
+use pando_spec_file::SpecFileError;
 use serde::Serialize;
 use utoipa::ToSchema;
 

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
+use pando_client::identity::{CA_FILE, PeerName, Role, made_at};
+use pando_client::tls::provider;
 use pando_node_api::Caller;
 use pando_node_host::threads::DiskThreads;
-use pando_protocol::client::identity::{CA_FILE, PeerName, Role, made_at};
-use pando_protocol::client::tls::provider;
 use pando_protocol::input::without_bom;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

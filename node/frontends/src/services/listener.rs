@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
-use pando_protocol::confined_peers::may_be_confined;
+use pando_client::confined_peers::may_be_confined;
 use pando_protocol::pauses::Pauses;
 use pando_protocol::service::UnservedAddress;
 use rustix::cmsg_space;

@@ -13,10 +13,10 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use pando_client::identity::Identity;
 use pando_node_host::transport::liveness::{self, TUNNEL_MARK, enable_keepalive, verified};
 use pando_node_host::transport::{handshake_id, tcp};
 use pando_node_runner::children::ClientAddresses;
-use pando_protocol::client::identity::Identity;
 use pando_protocol::ids::{ClusterId, Incarnation, NodeName};
 use pando_protocol::service::RouteNode;
 use rustls::pki_types::ServerName;

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use pando_protocol::page::{PageRequest, PageResponse};
+use pando_client::page::{PageRequest, PageResponse};
 
 const FILES: [(&str, &str, &str); 3] = [
     ("style.css", "text/css", include_str!("assets/style.css")),

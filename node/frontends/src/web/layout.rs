@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use maud::{DOCTYPE, Markup, html};
+use pando_client::page::PageResponse;
 use pando_node_api::Caller;
 use pando_protocol::human;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::ViewAge;
-use pando_protocol::page::PageResponse;
 
 use super::pages::{PageContent, PageVisit};
 use super::widgets::{ago, counted, number};

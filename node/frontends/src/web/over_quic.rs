@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use pando_client::frames::FrameError;
+use pando_client::page::{MAX_FORM, PageReceipt, PageRequest};
 use pando_node_api::Caller;
 use pando_node_host::memory::Reserved;
 use pando_node_host::transport::IncomingStream;
-use pando_protocol::client::frames::FrameError;
 use pando_protocol::codec::{self, ANSWER_LIMIT};
-use pando_protocol::page::{MAX_FORM, PageReceipt, PageRequest};
 use pando_protocol::rejection::Rejection;
 
 use super::Dashboard;

@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use pando_protocol::client::identity::{CERTIFICATE_FILE, Identity, IdentityError, IdentityFiles, PeerName};
-use pando_protocol::client::quic::{self, Tuning};
-use pando_protocol::replace::FileReplacement;
+use pando_client::identity::{CERTIFICATE_FILE, Identity, IdentityError, IdentityFiles, PeerName};
+use pando_client::quic::{self, Tuning};
+use pando_client::replace::FileReplacement;
 use quinn::Endpoint;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -300,8 +300,8 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    use pando_protocol::client::certs::Authority;
-    use pando_protocol::client::identity::{CERTIFICATE_FILE, KEY_FILE, Role};
+    use pando_client::certs::Authority;
+    use pando_client::identity::{CERTIFICATE_FILE, KEY_FILE, Role};
     use rustls::pki_types::CertificateDer;
 
     use super::*;

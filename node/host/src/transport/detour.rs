@@ -14,7 +14,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use pando_protocol::client::frames::{FrameError, FrameReader, FrameWriter};
+use pando_client::frames::{FrameError, FrameReader, FrameWriter};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
 use serde::{Deserialize, Serialize};

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use pando_protocol::client::certs::Authority;
-use pando_protocol::client::identity::{Identity, Role};
-use pando_protocol::client::quic::{self, Tuning};
+use pando_client::certs::Authority;
+use pando_client::identity::{Identity, Role};
+use pando_client::quic::{self, Tuning};
 use quinn::Endpoint;
 use rustix::net::{Shutdown, shutdown};
 use tempfile::TempDir;

@@ -6,8 +6,8 @@
 use std::io;
 use std::sync::Arc;
 
-use pando_protocol::client::identity::Identity;
-use pando_protocol::client::tls;
+use pando_client::identity::Identity;
+use pando_client::tls;
 use pando_protocol::ids::ClusterId;
 use rustls::ClientConfig;
 use rustls::server::ClientHello;

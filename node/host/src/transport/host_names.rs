@@ -11,7 +11,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use pando_protocol::client::quic::DialError;
+use pando_client::quic::DialError;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 

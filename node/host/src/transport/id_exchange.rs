@@ -10,8 +10,8 @@
 
 use std::time::Duration;
 
-use pando_protocol::client::frames::{FrameReader, FrameWriter};
-use pando_protocol::client::quic::{self, CloseCode};
+use pando_client::frames::{FrameReader, FrameWriter};
+use pando_client::quic::{self, CloseCode};
 use pando_protocol::ids::ClusterId;
 use pando_protocol::message::Channel;
 use quinn::Connection;

@@ -13,9 +13,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_protocol::client::frames::FrameBuffer;
-use pando_protocol::client::identity::{Identity, PeerName, Role};
-use pando_protocol::client::tls;
+use pando_client::frames::FrameBuffer;
+use pando_client::identity::{Identity, PeerName, Role};
+use pando_client::tls;
 use pando_protocol::codec::{self, FRAME_LIMIT};
 use pando_protocol::ids::{ClusterId, NodeName};
 use pando_protocol::pauses::Pauses;

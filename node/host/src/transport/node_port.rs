@@ -3,8 +3,8 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use pando_protocol::client::identity::Identity;
-use pando_protocol::client::quic::{self, Bound, Tuning};
+use pando_client::identity::Identity;
+use pando_client::quic::{self, Bound, Tuning};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::either::Either;
 

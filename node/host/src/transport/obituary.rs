@@ -5,9 +5,9 @@ use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-use pando_protocol::client::frames::FrameBuffer;
-use pando_protocol::client::identity::Identity;
-use pando_protocol::client::tls;
+use pando_client::frames::FrameBuffer;
+use pando_client::identity::Identity;
+use pando_client::tls;
 use pando_protocol::codec::{self, FRAME_LIMIT};
 use pando_protocol::ids::{ClusterId, NodeName};
 use pando_protocol::session::{Obituary, ObituaryReply};
@@ -128,7 +128,7 @@ fn late() -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use pando_protocol::client::identity::Role;
+    use pando_client::identity::Role;
     use pando_protocol::ids::SessionId;
 
     use super::*;

@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use pando_protocol::client::frames::{self, FrameReader, FrameWriter};
-use pando_protocol::client::identity::{Identity, peer_made_at};
-use pando_protocol::client::quic::{self, CloseCode, Purpose, Tuning};
+use pando_client::frames::{self, FrameReader, FrameWriter};
+use pando_client::identity::{Identity, peer_made_at};
+use pando_client::quic::{self, CloseCode, Purpose, Tuning};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
 use pando_protocol::pauses::Pauses;

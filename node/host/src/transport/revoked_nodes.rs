@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use pando_protocol::client::identity::made_at;
+use pando_client::identity::made_at;
 use pando_protocol::ids::NodeName;
 use pando_protocol::timestamp;
 use tokio::sync::watch;
@@ -66,7 +66,7 @@ impl RevokedNodes {
 
 #[cfg(test)]
 mod tests {
-    use pando_protocol::client::quic;
+    use pando_client::quic;
     use tokio::time::timeout;
 
     use super::*;

@@ -9,9 +9,9 @@
 
 use std::time::Duration;
 
-use pando_protocol::client::frames::{FrameError, FrameReader, FrameWriter};
-use pando_protocol::client::identity::{Identity, PeerName, peer_made_at};
-use pando_protocol::client::quic::{self, CloseCode, Purpose, Tuning};
+use pando_client::frames::{FrameError, FrameReader, FrameWriter};
+use pando_client::identity::{Identity, PeerName, peer_made_at};
+use pando_client::quic::{self, CloseCode, Purpose, Tuning};
 use pando_protocol::message::Channel;
 use pando_protocol::session::MAX_STORED_LEASE;
 use quinn::{Connection, ConnectionError, Endpoint, Incoming, TransportErrorCode};
@@ -301,7 +301,7 @@ const SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
 mod tests {
     use std::sync::Arc;
 
-    use pando_protocol::client::{frames, tls};
+    use pando_client::{frames, tls};
     use quinn::crypto::rustls::QuicClientConfig;
 
     use super::*;

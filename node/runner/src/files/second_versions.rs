@@ -8,10 +8,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use pando_client::replace::FileReplacement;
 use pando_node_host::disk::folder;
 use pando_protocol::files::Checksum;
 use pando_protocol::ids::Path as ChildPath;
-use pando_protocol::replace::FileReplacement;
 
 use super::journals::{SUFFIXES, with_suffix};
 use super::ledger::{items, path_in};

@@ -59,7 +59,7 @@ fn unusable(why: impl Into<String>) -> Error {
 fn request(uri: &Uri, headers: &CheckHeaders, proxy: Option<Proxy>, end: Instant) -> Result<Response<Body>, Error> {
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::PlatformVerifier)
-        .unversioned_rustls_crypto_provider(pando_protocol::client::tls::provider().into());
+        .unversioned_rustls_crypto_provider(pando_client::tls::provider().into());
     let config = Agent::config_builder()
         .tls_config(tls.build())
         .user_agent("pando")

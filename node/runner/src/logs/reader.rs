@@ -13,7 +13,7 @@ use std::{fs, io};
 use pando_node_host::peer::PeerItem;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::logs::LogRequest;
-use pando_protocol::spec_file::task_path;
+use pando_spec_file::task_path;
 
 use super::cursor::{LogCursor, LogRemark};
 use super::{TASK_MARK, log_folder};

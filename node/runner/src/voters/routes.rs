@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt;
 use futures_util::future::select_ok;
+use pando_client::quic::acknowledged_packets;
 use pando_node_host::transport::{Lane, detour};
-use pando_protocol::client::quic::acknowledged_packets;
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
 use pando_protocol::session::RunnerWord;

@@ -2,9 +2,9 @@
 
 use std::net::UdpSocket;
 
+use pando_client::quic::Tuning;
 use pando_node_host::transport::IncomingStream;
 use pando_node_host::transport::fixture::{Cluster, LIMIT, Node, reusable_address};
-use pando_protocol::client::quic::Tuning;
 use pando_protocol::ids::SessionId;
 use pando_protocol::mail::{Settlement, Word};
 use pando_protocol::session::Observation;

@@ -12,10 +12,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use pando_client::confined_peers::may_be_confined;
 use pando_node_guard::procfs::descends_from;
 use pando_node_host::disk::Disk;
 use pando_node_host::threads::DiskThreads;
-use pando_protocol::confined_peers::may_be_confined;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use rustix::process::Pid;
 use tokio::net::{UnixListener, UnixStream};

@@ -39,7 +39,6 @@ pub fn missing_proof(cluster: &Cluster, run: &Run) -> Option<MissingProof> {
         Surroundings::OtherLock => "with a copy of its data folder or a new guard.lock, so the original may still run",
         Surroundings::OtherMachine => "with another /etc/machine-id, so the original machine may still run",
         Surroundings::OtherUser => "as another user, so it may not see its earlier processes",
-        _ => "without proof that its earlier processes are gone",
     };
     Some(MissingProof {
         cause: format!("{node} came back {how}"),

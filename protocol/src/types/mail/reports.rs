@@ -63,7 +63,6 @@ impl From<MessageStage> for ReportedState {
 /// What has become of a message. All times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct StatusReport {
     /// The id of the message.
     pub id: String,
@@ -155,7 +154,6 @@ impl StatusReport {
 /// The outcome of a request to cancel a message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct CancelReport {
     /// The id in the request.
     pub id: String,

@@ -7,7 +7,6 @@ use crate::types::codec::table as added;
 
 /// A filter for the messages that wait or are in flight. A message must match all fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MessageFilter {
     /// Selects the messages with this key.
     pub key: Option<String>,
@@ -40,7 +39,6 @@ pub enum Purgeable {
 
 /// How many messages have each last error.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ErrorCounts {
     /// Up to 20 errors with the number of their messages, the most frequent first.
     pub errors: Vec<(String, u64)>,

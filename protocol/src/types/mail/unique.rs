@@ -45,7 +45,6 @@ impl NewMessage {
 
 /// What became of the messages of a request that may have unique ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SendOutcome {
     /// The new messages, and those whose ids were known. A message in `dropped` is neither, and gets no number.
     pub sent: Sent,
@@ -63,7 +62,6 @@ impl SendOutcome {
 /// A unique message that was dropped, because an earlier one of its key still waits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct Dropped {
     /// The position of the dropped message in the request, from 0.
     pub index: u64,

@@ -395,7 +395,7 @@ impl Check {
 impl Backoff {
     /// The error text for a backoff whose cap is below its base. `cap_name` and `base_name` are the names by which the
     /// text calls the two values.
-    pub(crate) fn cap_below_base(&self, cap_name: &str, base_name: &str) -> String {
+    pub fn cap_below_base(&self, cap_name: &str, base_name: &str) -> String {
         format!(
             "{cap_name} {} is below {base_name} {}: raise cap or lower base",
             Written(self.cap),
@@ -405,7 +405,7 @@ impl Backoff {
 }
 
 /// Displays a duration in the syntax of a spec file, such as `25h`, `90m` or `50ms`.
-pub(crate) struct Written(pub Duration);
+pub struct Written(pub Duration);
 
 impl fmt::Display for Written {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

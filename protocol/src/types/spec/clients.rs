@@ -70,7 +70,6 @@ impl FromStr for IpNetwork {
 
 /// The version of the PROXY protocol, whose header tells a server the address of its client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ProxyProtocol {
     /// One line of text.
     V1,

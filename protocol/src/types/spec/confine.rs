@@ -11,7 +11,6 @@ pub const OWN_HOME: &str = ".home";
 
 /// Whether a node hides the files of Pando and of other children from a child.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Confine {
     /// The child can use all that its user can.
     #[default]
@@ -25,7 +24,6 @@ pub enum Confine {
 /// How a node confines children, as it found out at its start.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct NodeConfinement {
     /// Why the node cannot confine children, and what to do.
     pub problem: Option<String>,

@@ -9,7 +9,6 @@ use crate::types::task_streams::WindowSize;
 /// The child whose node, folder, variables, user, image and mounts a task gets. The cluster copies them into the task's
 /// spec when that is applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ExecTarget {
     /// The child. The cluster replaces a pool with one of its workers.
     pub child: Path,

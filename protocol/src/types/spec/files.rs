@@ -230,7 +230,7 @@ fn collision(files: &[ChildFile]) -> Option<String> {
 impl ChildFile {
     /// Checks the path, mode and URL of this file, and returns the first mistake. Conflicts with other files are
     /// checked elsewhere.
-    pub(crate) fn mistake(&self) -> Option<String> {
+    pub fn mistake(&self) -> Option<String> {
         let Self {
             to,
             checksum: _,
@@ -260,7 +260,7 @@ impl ChildFile {
 
 impl Package {
     /// Checks the pieces, target folder and URL of this package, and returns the first mistake.
-    pub(crate) fn mistake(&self) -> Option<String> {
+    pub fn mistake(&self) -> Option<String> {
         let checksum = match &*self.pieces {
             [] => return Some("the list of pieces is empty: copy it from `pando spec`".into()),
             [_, _, ..] if self.url.is_some() => return Some("a URL has one checksum, and no pieces".into()),

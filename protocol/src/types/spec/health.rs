@@ -44,7 +44,6 @@ pub type CheckHeaders = BTreeMap<String, String>;
 
 /// The optional settings of the health checks `ready` and `alive`. To build a value, start from [`Default::default`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct CheckOptions {
     /// The keys of `ready`.
     pub ready: ReadyOptions,
@@ -55,7 +54,6 @@ pub struct CheckOptions {
 /// The optional settings of a readiness check with `exec`, `http` or `tcp`. To build a value, start from
 /// [`Default::default`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ReadyOptions {
     /// The headers of `ready.http`.
     pub headers: CheckHeaders,
@@ -73,7 +71,6 @@ pub struct ReadyOptions {
 
 /// How the readiness check of a ready child is repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Recheck {
     /// The pause before each check.
     pub every: Duration,

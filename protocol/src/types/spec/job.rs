@@ -15,7 +15,6 @@ pub const MAX_RETRIES: u32 = 1_000;
 ///
 /// The child must have [`Restart::Temporary`](crate::spec::Restart::Temporary).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct JobSpec {
     /// The times at which the job runs. Without a schedule, the job runs when its supervisor starts. Mailboxes use the
     /// same type to send scheduled messages, but a job gets no message, so the schedule's `payload` must be empty.

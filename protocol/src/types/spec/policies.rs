@@ -325,9 +325,7 @@ fn suggestion(missing: &Path, children: &BTreeMap<Path, &Work>) -> String {
     }
     let mut known = children.keys().take(COMPARED);
     let name = missing.name();
-    #[cfg(feature = "spec-files")]
     let nearest = crate::types::spelling::nearest(name, known.clone().map(Path::name));
-    #[cfg(feature = "spec-files")]
     let name = nearest.as_deref().unwrap_or(name);
     let meant = known.find(|path| path.name() == name);
     meant.map_or_else(

@@ -22,7 +22,6 @@ pub enum Recover {
 
 /// The times of a recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RecoverPace {
     /// The first pause. Each failed try doubles it.
     pub base: Duration,

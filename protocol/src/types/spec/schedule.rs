@@ -72,7 +72,7 @@ impl ScheduleSpec {
     ///
     /// It does not parse the cron expression or the time zone. The replicated state machine calls this and needs the
     /// same result on every node, but parsers and time zone data can differ between nodes.
-    pub(crate) fn mistake(&self) -> Option<(&'static str, String)> {
+    pub fn mistake(&self) -> Option<(&'static str, String)> {
         let texts = [
             ("cron", &self.cron, MAX_TEXT),
             ("zone", &self.zone, MAX_TEXT),

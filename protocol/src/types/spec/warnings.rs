@@ -20,17 +20,9 @@ const LENT_PORTS: RangeInclusive<u16> = 32_768..=60_999;
 const UNLIKELY_CORES: u32 = 100;
 
 impl TreeSpec {
-    /// The warnings to show when this spec is applied.
-    // With the feature `spec-files`, the module `spec_file` defines this method instead. It also warns about spec keys
-    // that were put into `env`, and only that module knows their names.
-    #[cfg(not(feature = "spec-files"))]
-    pub fn warnings(&self) -> Vec<SpecMistake> {
-        self.warnings_with(|_| false)
-    }
-
     /// Returns all warnings for this spec. `is_spec_key` says whether a name is a spec key of a child. It is used to
     /// find keys that were put into the table `env` by mistake.
-    pub(crate) fn warnings_with(&self, is_spec_key: fn(&str) -> bool) -> Vec<SpecMistake> {
+    pub fn warnings_with(&self, is_spec_key: fn(&str) -> bool) -> Vec<SpecMistake> {
         let mut warnings = below(&Path::root(&self.name), &self.root, is_spec_key);
         warnings.extend(self.policies.schedules.iter().flat_map(|(at, schedules)| {
             let steps = schedules.iter().filter_map(|schedule| long_step(&schedule.cron));

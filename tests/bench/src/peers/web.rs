@@ -4,8 +4,8 @@ use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 
-use pando_protocol::client::certs::Authority;
-use pando_protocol::client::identity::Role;
+use pando_client::certs::Authority;
+use pando_client::identity::Role;
 
 use super::programs::{Home, look_for, wait_for};
 use crate::measured::Measured;

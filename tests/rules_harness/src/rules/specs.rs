@@ -8,7 +8,7 @@ use pando_protocol::spec::{
     AutoShutdown, Backoff, ChildSpec, Command, Intensity, ProcessSpec, Restart, Strategy, SupervisorSpec, TreeSpec,
     Work,
 };
-use pando_protocol::spec_file::{ReadOptions, SpecFileError, read_text};
+use pando_spec_file::{ReadOptions, SpecFileError, read_text};
 
 /// A tree: a root with these children.
 pub fn tree(name: &str, edit: impl FnOnce(&mut SupervisorSpec), children: Vec<ChildSpec>) -> TreeSpec {

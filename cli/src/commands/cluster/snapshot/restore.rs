@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use pando_protocol::backup::restore::{RestoreRequest, VerifiedBackup};
+use pando_client::backup::restore::{RestoreRequest, VerifiedBackup};
 use pando_protocol::files::FileCall;
 use pando_protocol::message::Freshness;
 use tokio::time::Instant;

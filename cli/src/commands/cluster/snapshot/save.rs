@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use pando_protocol::backup::file::BackupEncoder;
-use pando_protocol::backup::writer::BackupWriter;
+use pando_client::backup::file::BackupEncoder;
+use pando_client::backup::writer::BackupWriter;
 use pando_protocol::backup::{BackupRecord, BackupSummary};
 use pando_protocol::message::{Call, Freshness, Item};
 use tokio::signal::unix::{SignalKind, signal};

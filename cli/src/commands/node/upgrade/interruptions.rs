@@ -10,8 +10,8 @@ use pando_protocol::handover::HandoverStep;
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::message::Freshness::Linearizable;
 use pando_protocol::spec::Work;
-use pando_protocol::spec_file::task_path;
 use pando_protocol::view::{State, TreeRow};
+use pando_spec_file::task_path;
 use tokio::time::Instant;
 
 use crate::commands::node::staying::names;

@@ -5,10 +5,10 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use pando_client::frames::FrameReader;
 use pando_node_consensus::control::Control;
 use pando_node_host::peer::{PeerCall, PeerItem};
 use pando_node_host::transport::{Lane, Peers};
-use pando_protocol::client::frames::FrameReader;
 use pando_protocol::ids::NodeName;
 use pando_protocol::logs::{LogProgress, LogRequest};
 use pando_protocol::message::{Channel, Item};

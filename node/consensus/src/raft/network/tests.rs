@@ -5,7 +5,6 @@ use openraft::vote::RaftLeaderId;
 use pando_node_host::transport::fixture::{Cluster, LIMIT, Node};
 use pando_protocol::ids::ClientId;
 use pando_protocol::message::{Change, Write};
-use pando_protocol::spec_file;
 use pando_supervision::{Command, Stamp, apply};
 use tokio::sync::watch;
 
@@ -211,7 +210,7 @@ fn large_snapshot() -> openraft::Snapshot<CommittedLeaderId, Membership, Snapsho
         let argument = format!("{sequence}{}", "x".repeat(60_000));
         let text = format!("name = 't{sequence}'\n[[children]]\nid = 'a'\ncommand = ['true', '{argument}']");
         let change = Change::Apply(
-            spec_file::read_text("t.toml", text.as_bytes(), &Default::default())
+            pando_spec_file::read_text("t.toml", text.as_bytes(), &Default::default())
                 .map(|sources| sources.spec)
                 .unwrap(),
         );

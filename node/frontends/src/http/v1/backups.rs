@@ -5,12 +5,12 @@ use std::io::{self, Write};
 
 use axum::body::{Body, HttpBody};
 use futures_util::{StreamExt, stream};
+use pando_client::backup::file::BackupEncoder;
+use pando_client::backup::restore::{RestoreRequest, VerifiedBackup};
 use pando_node_api::REQUEST_LIMIT;
 use pando_node_host::threads::{DiskThreads, DropOnDiskThread};
 use pando_node_runner::files::SparingWriter;
 use pando_protocol::backup::BackupSummary;
-use pando_protocol::backup::file::BackupEncoder;
-use pando_protocol::backup::restore::{RestoreRequest, VerifiedBackup};
 use pando_protocol::message::{Call, Item};
 use pando_protocol::rejection::Rejection;
 use tokio::time::timeout;

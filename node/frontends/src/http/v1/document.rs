@@ -6,7 +6,6 @@ use std::sync::LazyLock;
 use axum::http::Method;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
-use pando_protocol::spec_file;
 use serde_json::{Value, json};
 use utoipa::OpenApi;
 
@@ -97,7 +96,7 @@ fn document() -> Value {
         "description": "The word that all screens show: the kind of the worst problem at or below the member, or a word \
                         such as `healthy`, `not_ready`, `stopped` or `unknown`. Later versions may add words."
     });
-    for (name, schema) in spec_file::json_schemas() {
+    for (name, schema) in pando_spec_file::json_schemas() {
         schemas[name] = schema;
     }
     let problem = |lowest: u16| {

@@ -1,10 +1,10 @@
 //! Spawns and ends the children of templates, and starts and renews tasks.
 
 use axum::body::Body;
+use pando_protocol::human;
 use pando_protocol::ids::TreeName;
 use pando_protocol::message::Change;
 use pando_protocol::on_demand::{ABANDON_AFTER, OnDemandChange, ParameterValues};
-use pando_protocol::{human, spec_file};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
@@ -71,9 +71,9 @@ async fn start_task(request: ApiRequest, body: Body) -> ApiResult {
     )?;
     // Parsing takes time, so a caller without the right is refused first.
     request.caller.check_change(renewal(tree.clone()))?;
-    let (text, _reserved) = request.body(body, spec_file::MAX_FILE as usize).await?;
+    let (text, _reserved) = request.body(body, pando_spec_file::MAX_FILE as usize).await?;
     let read = move || {
-        spec_file::read_task(&tree, from_json(&text)?, time.unwrap_or(ABANDON_AFTER), None)
+        pando_spec_file::read_task(&tree, from_json(&text)?, time.unwrap_or(ABANDON_AFTER), None)
             .map_err(|why| HttpErrorKind::BadSpec.because(why))
     };
     let spec = request.api.in_read_queue(read).await??.spec;

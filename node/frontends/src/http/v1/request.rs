@@ -277,7 +277,7 @@ async fn collect(mut body: Limited<Body>) -> Result<Result<Bytes, axum::BoxError
             Ok(frame) => whole.extend_from_slice(&frame.into_data().unwrap_or_default()),
             Err(error) => return Ok(Err(error)),
         }
-        if whole.len() - counted >= pando_protocol::client::frames::PROGRESS_BYTES {
+        if whole.len() - counted >= pando_client::frames::PROGRESS_BYTES {
             counted = whole.len();
             until = Instant::now() + REQUEST_LIMIT;
         }

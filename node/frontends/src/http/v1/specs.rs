@@ -5,9 +5,9 @@ use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::json::DifferenceJson;
 use pando_protocol::mail::Leftover;
 use pando_protocol::message::{Call, Change, Freshness, Query};
-use pando_protocol::spec_file::ReadOptions;
+use pando_protocol::sentences;
 use pando_protocol::view::SpecRow;
-use pando_protocol::{sentences, spec_file};
+use pando_spec_file::ReadOptions;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
@@ -72,10 +72,10 @@ async fn apply(request: ApiRequest, body: Body) -> ApiResult {
         query: Query::Tree(Some(Path::root(&tree))),
         freshness: Freshness::Stale,
     })?;
-    let (text, _reserved) = request.body(body, spec_file::MAX_FILE as usize).await?;
+    let (text, _reserved) = request.body(body, pando_spec_file::MAX_FILE as usize).await?;
     let spec = request
         .api
-        .in_read_queue(move || spec_file::read_text("spec", &text[..], &ReadOptions::default()))
+        .in_read_queue(move || pando_spec_file::read_text("spec", &text[..], &ReadOptions::default()))
         .await??
         .spec;
     if spec.name != tree {
@@ -84,7 +84,10 @@ async fn apply(request: ApiRequest, body: Body) -> ApiResult {
             spec.name
         )));
     }
-    let mut warnings: Vec<_> = spec.warnings().iter().map(sentences::warning).collect();
+    let mut warnings: Vec<_> = pando_spec_file::warnings(&spec)
+        .iter()
+        .map(sentences::warning)
+        .collect();
     let (differences, event) = if dry_run {
         (read!(request, Query::Diff(spec), Differences).0, None)
     } else {

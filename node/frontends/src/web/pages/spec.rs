@@ -5,8 +5,8 @@ use pando_protocol::ids::Path;
 use pando_protocol::message::Difference;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::spec::TreeSpec;
-use pando_protocol::spec_file::{ChangedValue, changed_values, to_toml};
 use pando_protocol::view::SpecRow;
+use pando_spec_file::{ChangedValue, changed_values, to_toml};
 use pando_supervision::report;
 use pando_supervision::tree::specs;
 

@@ -14,8 +14,7 @@ pub(super) fn warning(command: &Command) -> Option<String> {
 
 /// Returns a warning if a shell script hands its work to a daemon, as `docker run` does. A file counts as a shell
 /// script if its name or first line shows that. Comments in the script are ignored.
-#[cfg(feature = "spec-files")]
-pub(crate) fn script_warning(name: &str, content: &[u8]) -> Option<String> {
+pub fn script_warning(name: &str, content: &[u8]) -> Option<String> {
     let text = str::from_utf8(content).ok()?;
     let interpreter = text.lines().next()?.strip_prefix("#!").unwrap_or_default();
     if !name.ends_with(".sh") && !interpreter.split_whitespace().any(|word| word.ends_with("sh")) {

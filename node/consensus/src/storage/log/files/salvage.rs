@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use pando_protocol::replace::FileReplacement;
+use pando_client::replace::FileReplacement;
 use raft_log::RaftLogAction::PurgeUpto;
 use raft_log::codeq::Decode;
 
