@@ -27,7 +27,7 @@ use pando_node_host::directory::{self, Directory, KnownMembers};
 use pando_node_host::memory::Capacity;
 use pando_node_host::peer::{AwaitedReply, PeerAnswer, PeerCall, PeerFileAnswer, PeerFileCall, PeerItem, SpeedTest};
 use pando_node_host::transport::detour::Hop;
-use pando_node_host::transport::liveness::FirstWord;
+use pando_node_host::transport::liveness::FirstMessage;
 use pando_node_runner::record::SessionRecord;
 use pando_node_runner::record::scope::ProcessScope;
 use pando_node_telemetry::trends::{Mark, Metric, NodeSample, TrendRecord};
@@ -367,7 +367,7 @@ fn messages_between_nodes(golden: &mut Golden) {
         session: SessionId(3),
         how: "signal 9".into(),
     };
-    golden.values("FirstWord", &[FirstWord::Hold, FirstWord::Obituary(obituary)]);
+    golden.values("FirstWord", &[FirstMessage::Hold, FirstMessage::Obituary(obituary)]);
     let member = session::Member {
         name: "n1".parse().unwrap(),
         raft_id: 5,

@@ -13,7 +13,7 @@ use pando_node_runner::voters::{VoterEvent, connect};
 use pando_protocol::codec::FRAME_LIMIT;
 use pando_protocol::ids::{Incarnation, SessionId};
 use pando_protocol::message::Channel;
-use pando_protocol::session::{Desired, Ending, LeaderWord, Wanted};
+use pando_protocol::session::{Desired, Ending, LeaderMessage, Wanted};
 use pando_protocol::spec::{Command, ProcessSpec};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -74,7 +74,7 @@ async fn a_desired_state_larger_than_a_frame_arrives_complete() {
         incarnation: Incarnation(number),
         stop: None,
     });
-    let message = LeaderWord::Desired(Desired {
+    let message = LeaderMessage::Desired(Desired {
         session: SESSION,
         index: 7,
         run: run.collect(),

@@ -14,7 +14,7 @@ use pando_client::frames::FrameBuffer;
 use pando_node_consensus::raft::wire;
 use pando_node_guard::messages::{FromGuard, FromReaper, ToGuard, ToReaper};
 use pando_node_host::peer::{PeerAnswer, PeerCall, PeerItem};
-use pando_node_host::transport::liveness::FirstWord;
+use pando_node_host::transport::liveness::FirstMessage;
 use pando_protocol::codec::{FRAME_LIMIT, LENGTH_BYTES, VERSION, decode, encode, frame};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -107,7 +107,7 @@ fn malformed_raft_messages_never_cause_a_panic() {
     no_bytes_make_it_panic::<wire::SnapshotProgress>("progress");
     no_bytes_make_it_panic::<wire::Answer>("answer");
     no_bytes_make_it_panic::<wire::Introduction>("introduction");
-    no_bytes_make_it_panic::<FirstWord>("first word");
+    no_bytes_make_it_panic::<FirstMessage>("first word");
 }
 
 #[test]

@@ -21,7 +21,7 @@ use pando_node_runner::children::{ChildOptions, ChildProcesses};
 use pando_node_runner::{ChildEvent, ChildOrder, Processes, RunStart, logs};
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
-use pando_protocol::mail::{Hand, Readiness, Settlement, Word};
+use pando_protocol::mail::{DeliveredMessage, Readiness, Settlement, WorkerResult};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Command, MailboxSpec, ProcessSpec, Ready, Shutdown, Signal};
 use pando_protocol::worker::{FromWorker, ToWorker};
@@ -616,7 +616,7 @@ async fn a_real_worker_becomes_ready_and_settles_and_its_crash_names_the_started
     let settled = node.settlements(2).await;
     let done = |hand, reply: &str| Settlement {
         hand,
-        word: Word::Done {
+        word: WorkerResult::Done {
             reply: Some(reply.into()),
         },
     };
@@ -667,8 +667,8 @@ async fn a_stopped_worker_finishes_one_message_and_returns_the_other_before_it_e
             .find(|settlement| settlement.hand == hand)
             .map(|settlement| &settlement.word)
     };
-    assert!(matches!(word(1), Some(Word::Done { .. })), "{settled:?}");
-    assert_eq!(word(2), Some(&Word::Returned));
+    assert!(matches!(word(1), Some(WorkerResult::Done { .. })), "{settled:?}");
+    assert_eq!(word(2), Some(&WorkerResult::Returned));
     let event = node
         .wait_for("an exit", |event| matches!(event, ChildEvent::Exited { .. }))
         .await;
@@ -725,8 +725,8 @@ fn event_kind(event: &ChildEvent) -> Option<&'static str> {
     }
 }
 
-fn message(number: u64, run: u64, payload: &str) -> Hand {
-    Hand {
+fn message(number: u64, run: u64, payload: &str) -> DeliveredMessage {
+    DeliveredMessage {
         number,
         worker: web(),
         incarnation: Incarnation(run),

@@ -14,7 +14,7 @@ use pando_client::identity::{Identity, Role};
 use pando_client::quic::{self, Tuning};
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::message::Channel;
-use pando_protocol::session::{LeaderWord, NodeRole, Observation, RunnerWord, SessionRequest};
+use pando_protocol::session::{LeaderMessage, NodeRole, Observation, RunnerMessage, SessionRequest};
 use pando_tests::cluster::{Cluster, Options, SOON, name};
 use pando_tests::wait::wait_until;
 use tokio::sync::{broadcast, mpsc, watch};
@@ -53,8 +53,8 @@ impl Agent {
     /// Beats until `stop`, then says that it leaves.
     async fn run(self, mut stop: watch::Receiver<bool>) {
         let socket = Arc::new(quic::bind_dialler(&self.identity, &Tuning::lan()).expect("a socket"));
-        let (say, _) = broadcast::channel::<RunnerWord>(64);
-        let (hear, mut heard) = mpsc::channel::<LeaderWord>(64);
+        let (say, _) = broadcast::channel::<RunnerMessage>(64);
+        let (hear, mut heard) = mpsc::channel::<LeaderMessage>(64);
         let mut voters = self.voters.subscribe();
         let mut links: BTreeMap<NodeName, tokio::task::AbortHandle> = BTreeMap::new();
         let mut tasks = JoinSet::new();
@@ -91,35 +91,35 @@ impl Agent {
             }
             tokio::select! {
                 _ = beats.tick() => match session {
-                    None => _ = say.send(RunnerWord::Ask(self.request())),
+                    None => _ = say.send(RunnerMessage::Ask(self.request())),
                     Some(session) if *stop.borrow() => {
                         for (number, observation) in [(1, Observation::Leaving), (2, Observation::Left)] {
                             if number > observed {
-                                _ = say.send(RunnerWord::Observe { session, number, observation });
+                                _ = say.send(RunnerMessage::Observe { session, number, observation });
                             }
                         }
                     }
                     Some(session) => {
                         number += 1;
                         let answered_age = Duration::ZERO;
-                        _ = say.send(RunnerWord::Beat { session, number, answered: number - 1, answered_age });
+                        _ = say.send(RunnerMessage::Beat { session, number, answered: number - 1, answered_age });
                     }
                 },
                 Some(word) = heard.recv() => match word {
-                    LeaderWord::Granted { session: id, .. } if session.is_none() => {
+                    LeaderMessage::Granted { session: id, .. } if session.is_none() => {
                         self.seen.granted.fetch_add(1, Ordering::SeqCst);
                         session = Some(id);
                     }
-                    LeaderWord::Over { .. } if !*stop.borrow() => _ = self.seen.over.fetch_add(1, Ordering::SeqCst),
-                    LeaderWord::Over { .. } => return,
-                    LeaderWord::Applied { through, .. } => {
+                    LeaderMessage::Over { .. } if !*stop.borrow() => _ = self.seen.over.fetch_add(1, Ordering::SeqCst),
+                    LeaderMessage::Over { .. } => return,
+                    LeaderMessage::Applied { through, .. } => {
                         observed = through;
                         if through >= 2 {
                             return;
                         }
                     }
                     // What a former leader said may arrive after the word of the new one.
-                    LeaderWord::Members(members) if members.index > told => {
+                    LeaderMessage::Members(members) if members.index > told => {
                         told = members.index;
                         let members = members.members.into_iter();
                         self.voters.send_replace(members.map(|member| (member.name, member.address)).collect());
@@ -153,8 +153,8 @@ async fn link(
     identity: &Identity,
     voter: &NodeName,
     address: &str,
-    mut words: broadcast::Receiver<RunnerWord>,
-    hear: &mpsc::Sender<LeaderWord>,
+    mut words: broadcast::Receiver<RunnerMessage>,
+    hear: &mpsc::Sender<LeaderMessage>,
 ) -> Result<(), String> {
     let dialled = quic::dial(
         &socket.endpoint,
@@ -175,13 +175,13 @@ async fn link(
         let heard = tokio::select! {
             word = words.recv() => {
                 if let Ok(word) = word {
-                    let stream = if matches!(word, RunnerWord::Beat { .. }) { &mut lease } else { &mut session };
+                    let stream = if matches!(word, RunnerMessage::Beat { .. }) { &mut lease } else { &mut session };
                     stream.send(&word).await.map_err(|error| error.to_string())?;
                 }
                 continue;
             }
-            word = told.next::<LeaderWord>() => word,
-            word = answered.next::<LeaderWord>() => word,
+            word = told.next::<LeaderMessage>() => word,
+            word = answered.next::<LeaderMessage>() => word,
         };
         match heard.map_err(|error| error.to_string())? {
             Some(word) => _ = hear.send(word).await,

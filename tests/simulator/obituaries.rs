@@ -8,7 +8,7 @@ use anyhow::Result;
 use pando_client::identity::Identity;
 use pando_client::tls;
 use pando_node_guard::messages::{Configuration, VoterAddress};
-use pando_node_host::transport::liveness::{FirstWord, read_frame};
+use pando_node_host::transport::liveness::{FirstMessage, read_frame};
 use pando_protocol::codec;
 use pando_protocol::ids::SessionId;
 use pando_protocol::session::{Obituary, ObituaryReply};
@@ -52,7 +52,7 @@ async fn ask(machine: usize, identity: &Identity, voter: &VoterAddress, obituary
     let name = identity.server_name(&voter.name).try_into()?;
     let mut stream = TlsConnector::from(tls::client(identity)).connect(name, socket).await?;
     stream
-        .write_all(&codec::frame(&FirstWord::Obituary(obituary.clone()))?)
+        .write_all(&codec::frame(&FirstMessage::Obituary(obituary.clone()))?)
         .await?;
     stream.flush().await?;
     Ok(read_frame(&mut stream).await?)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{Letters, NewMessage, Word};
+use pando_protocol::mail::{Letters, NewMessage, WorkerResult};
 use pando_protocol::message::{Change, MailChanged};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;

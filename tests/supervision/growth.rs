@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use pando_protocol::cause::CauseClass;
-use pando_protocol::mail::{DeathKind, Letters, Settlement, Word};
+use pando_protocol::mail::{DeathKind, Letters, Settlement, WorkerResult};
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{MailboxSpec, OnDisconnect, Strategy};
@@ -442,9 +442,9 @@ fn a_message_costs_the_same_however_many_workers_are_sick() {
         let results = held.map(|(hand, delivery)| {
             let is_well = delivery.worker == path("/t/p/0");
             let word = if is_well {
-                Word::Done { reply: None }
+                WorkerResult::Done { reply: None }
             } else {
-                Word::Failed {
+                WorkerResult::Failed {
                     error: "no database".into(),
                 }
             };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::keyed::{Effects, FollowUp, MAX_STATE, Marks, Sending, StateChange};
-use pando_protocol::mail::{DeathKind, Hand, Leftover, Letters, NewMessage, Settlement, Word};
+use pando_protocol::mail::{DeathKind, DeliveredMessage, Leftover, Letters, NewMessage, Settlement, WorkerResult};
 use pando_protocol::message::Change;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;
@@ -77,7 +77,7 @@ impl Actors {
         self.attempt(Change::send(path(WORKER), messages, None)).unwrap();
     }
 
-    fn hands(&self) -> Vec<Hand> {
+    fn hands(&self) -> Vec<DeliveredMessage> {
         let (node, known) = self.0.cluster.nodes.get_min().unwrap();
         deliveries(&self.0.cluster, node, known.current.unwrap(), 0, u64::MAX)
     }
@@ -88,7 +88,7 @@ impl Actors {
         ids
     }
 
-    fn hand(&self, id: &str) -> Hand {
+    fn hand(&self, id: &str) -> DeliveredMessage {
         self.hands()
             .into_iter()
             .find(|hand| hand.id == id)
@@ -101,7 +101,7 @@ impl Actors {
             .map(|state| state.bytes().to_vec())
     }
 
-    fn say(&mut self, id: &str, word: Word) {
+    fn say(&mut self, id: &str, word: WorkerResult) {
         let results = vec![Settlement {
             hand: self.hand(id).number,
             word,
@@ -149,25 +149,25 @@ fn message(id: &str) -> NewMessage {
     .with_key(&id[..1])
 }
 
-fn done() -> Word {
-    Word::Done { reply: None }
+fn done() -> WorkerResult {
+    WorkerResult::Done { reply: None }
 }
 
-fn rejected() -> Word {
-    Word::Rejected { error: "no".into() }
+fn rejected() -> WorkerResult {
+    WorkerResult::Rejected { error: "no".into() }
 }
 
-fn done_with(state: StateChange, follow_ups: &[(&str, &str)]) -> Word {
+fn done_with(state: StateChange, follow_ups: &[(&str, &str)]) -> WorkerResult {
     let mut effects = Effects::default();
     effects.state = state;
     effects.follow_ups = follow_ups
         .iter()
         .map(|(to, id)| FollowUp::new(path(to), message(id)))
         .collect();
-    Word::DoneWith(Box::new(effects))
+    WorkerResult::DoneWith(Box::new(effects))
 }
 
-fn store(state: &str) -> Word {
+fn store(state: &str) -> WorkerResult {
     done_with(StateChange::Replace(state.into()), &[])
 }
 
@@ -176,7 +176,7 @@ fn a_key_keeps_its_order_across_retries_and_node_losses_while_other_keys_flow() 
     let mut actors = Actors::new("mailbox.retry_delay = '1s'");
     actors.send(&["a1", "a2", "b1", "a3", "b2"]);
     assert_eq!(actors.held(), ["a1", "b1"]);
-    actors.say("a1", Word::Failed { error: "later".into() });
+    actors.say("a1", WorkerResult::Failed { error: "later".into() });
     actors.say("b1", done());
     assert_eq!(actors.held(), ["b2"]);
     actors.say("b2", done());
@@ -187,8 +187,8 @@ fn a_key_keeps_its_order_across_retries_and_node_losses_while_other_keys_flow() 
     actors.node_knows(RULES);
     actors.advance(5 * SECOND);
     actors.start(WORKER);
-    if actors.hand("a2").is_probe() {
-        actors.say("a2", Word::Untouched);
+    if actors.hand("a2").is_node_check() {
+        actors.say("a2", WorkerResult::Untouched);
     }
     assert_eq!(
         (actors.held(), actors.state_for("a2")),
@@ -424,7 +424,7 @@ fn a_retry_without_a_delay_still_waits_a_moment() {
     actors.send(&["a1"]);
     actors.say(
         "a1",
-        Word::RetryAfter {
+        WorkerResult::RetryAfter {
             error: "busy".into(),
             after: Duration::ZERO,
         },
@@ -465,7 +465,7 @@ fn a_message_expires_only_while_it_waits_and_a_redrive_ends_its_expiry() {
         (actors.held(), actors.mailbox(WORKER).dead.len()),
         (vec!["a1".into()], 1)
     );
-    actors.say("a1", Word::Returned);
+    actors.say("a1", WorkerResult::Returned);
     assert!(
         actors
             .mailbox(WORKER)
@@ -483,7 +483,7 @@ fn a_message_expires_only_while_it_waits_and_a_redrive_ends_its_expiry() {
 #[test]
 fn a_worker_chooses_the_delay_of_a_retry_and_the_attempt_counts() {
     let mut actors = Actors::new("mailbox = { max_attempts = 2, retry_delay = '1h' }");
-    let later = || Word::RetryAfter {
+    let later = || WorkerResult::RetryAfter {
         error: "busy".into(),
         after: 10 * SECOND,
     };

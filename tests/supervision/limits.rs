@@ -5,7 +5,7 @@ use std::time::Duration;
 use pando_protocol::ids::{ClientId, MAX_DEPTH, NodeName};
 use pando_protocol::mail::{
     Letters, MAX_BATCH, MAX_BATCH_BYTES, MAX_HEADERS, MAX_MAIL_BYTES, MAX_MAILBOX_BYTES, MAX_MESSAGE_ID, MAX_PAYLOAD,
-    MESSAGE_OVERHEAD, NewMessage, Settlement, Word,
+    MESSAGE_OVERHEAD, NewMessage, Settlement, WorkerResult,
 };
 use pando_protocol::message::{Asked, Change, Write};
 use pando_protocol::rejection::Rejection;
@@ -237,7 +237,7 @@ fn an_id_is_remembered_for_a_limited_time() {
     load.change(named.clone());
     let done = Settlement {
         hand: 1,
-        word: Word::Done { reply: None },
+        word: WorkerResult::Done { reply: None },
     };
     load.step(load.report("/t/p/0", Observation::Settled(vec![done])));
     load.change(Change::Pause(path("/t/p")));

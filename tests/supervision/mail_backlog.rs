@@ -1,6 +1,6 @@
 //! Tests retries while a backlog keeps the buffers of fast workers full.
 
-use pando_protocol::mail::Word;
+use pando_protocol::mail::WorkerResult;
 use pando_protocol::spec::Attempts;
 use pando_rules_harness::mail::story::Story;
 use pando_rules_harness::rules::specs::ms;
@@ -33,7 +33,7 @@ fn work(story: &mut Story, rounds: u32, fails: impl Fn(u64) -> bool) {
             match fails(number) {
                 true => story.say(
                     number,
-                    Word::Failed {
+                    WorkerResult::Failed {
                         error: "a bad order".into(),
                     },
                 ),
@@ -92,7 +92,7 @@ fn endless_retries_hold_up_neither_new_messages_nor_other_retries() {
     let number = story.holds(0)[0];
     story.say(
         number,
-        Word::Failed {
+        WorkerResult::Failed {
             error: "bad luck".into(),
         },
     );

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_protocol::mail::{DeathKind, NewMessage, REDELIVERED, Settlement, Word};
+use pando_protocol::mail::{DeathKind, NewMessage, REDELIVERED, Settlement, WorkerResult};
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Attempts, ExitAction, ExitMatch, ExitRule, Intensity};
@@ -106,7 +106,7 @@ fn one_is_quick() -> Story {
 fn the_buffer_of_a_fast_worker_shrinks_if_it_gets_stuck_or_its_prefetch_is_lowered() {
     let mut stuck = one_is_quick();
     for number in stuck.holds(0).into_iter().take(5) {
-        stuck.say(number, Word::Returned);
+        stuck.say(number, WorkerResult::Returned);
     }
     let held = stuck.holds(0).len();
     assert!(held > 110, "others came in their place");
@@ -139,7 +139,7 @@ fn the_buffered_messages_of_a_worker_that_becomes_slow_go_to_other_workers() {
         story.done(number);
     }
     for number in &ahead {
-        story.say(*number, Word::Untouched);
+        story.say(*number, WorkerResult::Untouched);
     }
     assert_eq!(story.holds(0).len(), 100, "its prefetch is its own");
     story.done(story.holds(1)[0]);
@@ -260,7 +260,7 @@ fn two_mailboxes_never_run_trials_on_one_node_at_the_same_time() {
     let settled = hands
         .map(|hand| Settlement {
             hand,
-            word: Word::Done { reply: None },
+            word: WorkerResult::Done { reply: None },
         })
         .collect();
     story
@@ -303,13 +303,13 @@ fn a_failure_charges_an_attempt_and_a_rejection_makes_a_dead_letter_at_once() {
     let run = story.sim.cluster.run(&path("/w/p/0")).expect("it runs").incarnation;
     story.say(
         1,
-        Word::Rejected {
+        WorkerResult::Rejected {
             error: "no such thing".into(),
         },
     );
     story.say(
         2,
-        Word::Failed {
+        WorkerResult::Failed {
             error: "not today".into(),
         },
     );

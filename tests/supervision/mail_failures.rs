@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_protocol::mail::{Settlement, Word};
+use pando_protocol::mail::{Settlement, WorkerResult};
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::Attempts;
@@ -31,7 +31,7 @@ fn work(story: &mut Story, seconds: u32, fails: impl Fn(&Story, u64) -> bool) {
             match fails(story, number) {
                 true => story.say(
                     number,
-                    Word::Failed {
+                    WorkerResult::Failed {
                         error: "the database is down".into(),
                     },
                 ),
@@ -182,7 +182,7 @@ fn failures_of_the_stopping_old_version_do_not_make_the_new_one_sick() {
     let node = story.node_of(0);
     let failed = |hand| Settlement {
         hand,
-        word: Word::Failed {
+        word: WorkerResult::Failed {
             error: "the old bug".into(),
         },
     };
@@ -202,7 +202,7 @@ fn a_last_attempt_prefers_an_idle_worker_without_recent_failures() {
     story.send(1);
     for worker in 0..2 {
         assert_eq!(story.holder(1), Some(worker));
-        story.say(1, Word::Failed { error: "no".into() });
+        story.say(1, WorkerResult::Failed { error: "no".into() });
         story.advance(ms(3_000));
     }
     assert_eq!(story.holder(1), Some(2));
@@ -223,7 +223,7 @@ fn many_dead_letters_make_few_events_that_count_them_all() {
         let mut story = Story::new(&["n1"], 1, |_| {});
         story.send(200);
         for number in 1..=200 {
-            story.say(number, Word::Rejected { error: "no".into() });
+            story.say(number, WorkerResult::Rejected { error: "no".into() });
             story.advance(pause);
         }
         story.advance(Duration::from_secs(60));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use pando_protocol::mail::{Duplicates, Letters, NewMessage, Word};
+use pando_protocol::mail::{Duplicates, Letters, NewMessage, WorkerResult};
 use pando_protocol::message::{Change, MailChanged};
 use pando_rules_harness::mail::sim::at;
 use pando_rules_harness::mail::story::Story;
@@ -66,7 +66,7 @@ fn a_repeated_send_learns_the_state_of_the_message_and_a_purged_id_is_free() {
     assert_eq!(story.send_named("b").duplicates, Duplicates { waiting: 1, ..none });
     story.change(Change::PurgeWaiting(at())).expect("it is purged");
     assert_eq!(story.send_named("b").accepted, 1);
-    story.say(1, Word::Rejected { error: "no".into() });
+    story.say(1, WorkerResult::Rejected { error: "no".into() });
     story.done(3);
     assert_eq!(story.send_named("a").duplicates, Duplicates { dead: 1, ..none });
     assert_eq!(story.send_named("b").duplicates, Duplicates { done: 1, ..none });

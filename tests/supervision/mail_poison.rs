@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pando_protocol::mail::{AttemptEnd, DeathKind, Letters, Word};
+use pando_protocol::mail::{AttemptEnd, DeathKind, Letters, WorkerResult};
 use pando_protocol::message::{Change, MailChanged};
 use pando_protocol::spec::Attempts;
 use pando_rules_harness::invariants;
@@ -172,16 +172,16 @@ fn a_lower_attempt_limit_makes_dead_letters_at_once_and_a_higher_one_revives_non
     for _ in 0..4 {
         story.say(
             1,
-            Word::Failed {
+            WorkerResult::Failed {
                 error: "not today".into(),
             },
         );
         story.advance(Duration::from_secs(60 * 20));
     }
-    story.say(1, Word::Returned);
+    story.say(1, WorkerResult::Returned);
     story.advance(ms(10));
     story.change(Change::Pause(at())).expect("it is paused");
-    story.say(1, Word::Returned);
+    story.say(1, WorkerResult::Returned);
     let handed = story.mailbox().counters.delivered;
     story.set(|wanted| wanted.mailbox.max_attempts = Attempts::Limited(3));
     assert_eq!(
@@ -249,7 +249,7 @@ fn a_redrive_at_four_per_second_returns_a_letter_every_quarter_second() {
     let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.max_attempts = Attempts::Limited(1));
     story.send(2);
     for number in [1, 2] {
-        story.say(number, Word::Failed { error: "broken".into() });
+        story.say(number, WorkerResult::Failed { error: "broken".into() });
     }
     assert_eq!(story.dead(), [1, 2]);
     let redrive = Change::Redrive {
@@ -274,7 +274,7 @@ fn redriven_letters_return_at_the_given_rate_and_the_others_stay_dead() {
     story.send(10);
     for _ in 0..20 {
         let number = story.holds(0)[0];
-        story.say(number, Word::Failed { error: "broken".into() });
+        story.say(number, WorkerResult::Failed { error: "broken".into() });
     }
     assert_eq!(story.dead().len(), 10);
     let letters = Letters {
@@ -304,7 +304,7 @@ fn redriven_letters_return_at_the_given_rate_and_the_others_stay_dead() {
             if number == 7 {
                 story.say(
                     7,
-                    Word::Failed {
+                    WorkerResult::Failed {
                         error: "still broken".into(),
                     },
                 );
@@ -315,7 +315,7 @@ fn redriven_letters_return_at_the_given_rate_and_the_others_stay_dead() {
                 );
                 story.say(
                     7,
-                    Word::Failed {
+                    WorkerResult::Failed {
                         error: "still broken".into(),
                     },
                 );

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_protocol::mail::{Settlement, Word};
+use pando_protocol::mail::{Settlement, WorkerResult};
 use pando_protocol::session::Observation;
 use pando_rules_harness::rules::load::Load;
 use pando_rules_harness::rules::specs::{ms, path, written};
@@ -29,7 +29,7 @@ fn after_rounds(recorded: Duration, round: Duration, most: usize) -> Load {
         load.advance(round);
         let done = |hand| Settlement {
             hand,
-            word: Word::Done { reply: None },
+            word: WorkerResult::Done { reply: None },
         };
         let results: Vec<_> = held(&load).into_iter().take(most).map(done).collect();
         let count = results.len();

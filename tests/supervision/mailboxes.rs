@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pando_protocol::codec::{SECTION_LIMIT, encode};
 use pando_protocol::ids::{ClientId, Path};
-use pando_protocol::mail::{Leftover, MAX_BATCH, MAX_PAYLOAD, NewMessage, Payload, Readiness, Word};
+use pando_protocol::mail::{Leftover, MAX_BATCH, MAX_PAYLOAD, NewMessage, Payload, Readiness, WorkerResult};
 use pando_protocol::message::{Asked, Change, MailChanged, Write};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
@@ -85,7 +85,7 @@ fn a_full_mailbox_refuses_and_drops_nothing() {
         "all of a request or none of it"
     );
     story.send(1);
-    story.say(1, Word::Rejected { error: "no".into() });
+    story.say(1, WorkerResult::Rejected { error: "no".into() });
     assert!(
         matches!(story.change(of(vec![1])), Err(Rejection::MailboxFull { .. })),
         "dead letters count"
@@ -118,7 +118,7 @@ fn a_snapshot_knows_the_same_ids_after_a_dead_letter_is_purged_with_its_mailbox(
     story.send_named("a");
     story.send_named("b");
     story.settle();
-    story.say(1, Word::Rejected { error: "no".into() });
+    story.say(1, WorkerResult::Rejected { error: "no".into() });
     // The worker holds the other one, so the mailbox stays until that is settled.
     story
         .sim
@@ -174,7 +174,7 @@ fn a_retry_delay_never_blocks_later_messages() {
     story.send(2);
     story.say(
         1,
-        Word::Failed {
+        WorkerResult::Failed {
             error: "not yet".into(),
         },
     );
@@ -187,7 +187,7 @@ fn a_retry_delay_never_blocks_later_messages() {
     assert_eq!(story.holds(0), [1]);
     story.say(
         1,
-        Word::Failed {
+        WorkerResult::Failed {
             error: "not yet".into(),
         },
     );
@@ -201,14 +201,14 @@ fn a_message_goes_to_another_worker_than_its_last_where_one_is_free() {
     story.send(1);
     for _ in 0..4 {
         let last = story.holder(1).expect("it is held");
-        story.say(1, Word::Returned);
+        story.say(1, WorkerResult::Returned);
         story.advance(ms(100));
         assert_eq!(story.holder(1), Some(1 - last));
     }
     // Where none is, it goes to the same.
     story.send(1);
     let last = story.holder(1);
-    story.say(1, Word::Returned);
+    story.say(1, WorkerResult::Returned);
     story.advance(ms(200));
     assert_eq!(story.holder(1), last);
 }
@@ -218,7 +218,7 @@ fn the_delay_of_a_repeatedly_returned_message_grows_to_one_second() {
     let mut story = Story::new(&["n1"], 1, |_| {});
     story.send(1);
     for rest in [10, 20, 40, 80, 160, 320, 640, 1_000, 1_000] {
-        story.say(1, Word::Returned);
+        story.say(1, WorkerResult::Returned);
         story.advance(ms(rest - 1));
         assert_eq!(story.holder(1), None, "it waits {rest} ms");
         story.advance(ms(1));
@@ -354,7 +354,7 @@ fn an_ask_gets_the_reply_of_the_successful_attempt_or_learns_that_the_message_is
     ));
     story.say(
         number,
-        Word::Done {
+        WorkerResult::Done {
             reply: Some(Payload::from("42")),
         },
     );
@@ -376,7 +376,7 @@ fn an_ask_gets_the_reply_of_the_successful_attempt_or_learns_that_the_message_is
         report::asked(&story.sim.cluster, &at(), other, &eve),
         Ok(Asked::Unknown)
     );
-    story.say(other, Word::Rejected { error: "no".into() });
+    story.say(other, WorkerResult::Rejected { error: "no".into() });
     assert!(matches!(asked(&story, other), Asked::Dead { .. }));
     story.advance(Duration::from_secs(120));
     assert_eq!(asked(&story, number), Asked::Unknown, "replies are kept for a while");
@@ -395,7 +395,7 @@ fn replies_that_nobody_fetches_stay_within_the_bound_of_the_mailbox() {
         story.settle();
         story.say(
             first,
-            Word::Done {
+            WorkerResult::Done {
                 reply: Some(Payload::from(vec![7; MAX_PAYLOAD])),
             },
         );
@@ -428,7 +428,7 @@ fn repeated_reports_of_a_former_run_change_nothing_and_a_snapshot_restores_the_s
     let told = story.sim.told.clone();
     story.crash(0, &[2]);
     story.until_ready(0);
-    story.say(1, Word::Failed { error: "x".into() });
+    story.say(1, WorkerResult::Failed { error: "x".into() });
     for command in told
         .into_iter()
         .filter(|command| matches!(command, Command::Observe { .. }))
@@ -454,9 +454,9 @@ fn a_message_that_becomes_a_dead_letter_twice_in_one_instant_counts_once_and_kee
         letters: Default::default(),
         rate: None,
     };
-    story.say(number, Word::Rejected { error: "no".into() });
+    story.say(number, WorkerResult::Rejected { error: "no".into() });
     story.change(redrive.clone()).expect("it lives again");
-    story.say(number, Word::Rejected { error: "no".into() });
+    story.say(number, WorkerResult::Rejected { error: "no".into() });
     story.change(redrive).expect("it lives again");
     story.advance(ms(1));
     story.done(number);
@@ -590,7 +590,7 @@ fn a_lower_attempt_limit_is_applied_in_steps_and_no_affected_message_is_delivere
         .expect("it is paused");
     fails
         .iter()
-        .for_each(|number| story.say(*number, Word::Failed { error: "no".into() }));
+        .for_each(|number| story.say(*number, WorkerResult::Failed { error: "no".into() }));
     story.sim.wanted.mailbox.max_attempts = Attempts::Limited(1);
     story.sim.apply_wanted().expect("it holds");
     story
@@ -634,7 +634,7 @@ fn a_mailbox_that_is_reopened_while_it_closes_keeps_its_remaining_messages() {
         with_chore_batch(1, || {
             let mut story = Story::new(&["n1"], 1, |_| {});
             story.send(1);
-            story.say(1, Word::Rejected { error: "no".into() });
+            story.say(1, WorkerResult::Rejected { error: "no".into() });
             story.change(Change::Pause(at())).expect("it is paused");
             story.send(4);
             let delete = Change::DeleteLeaving("w".parse().expect("a name"), leftover);
@@ -660,7 +660,7 @@ fn a_lower_attempt_limit_is_applied_to_the_end_after_a_mailbox_is_closed_and_reo
         let mut story = Story::new(&["n1"], 1, |mailbox| mailbox.max_attempts = Attempts::Limited(5));
         story.send(4);
         story.change(Change::Pause(at())).expect("it is paused");
-        (1..=4).for_each(|number| story.say(number, Word::Failed { error: "no".into() }));
+        (1..=4).for_each(|number| story.say(number, WorkerResult::Failed { error: "no".into() }));
         story.set(|wanted| wanted.mailbox.max_attempts = Attempts::Limited(1));
         let delete = Change::DeleteLeaving("w".parse().expect("a name"), Leftover::DeadLetter);
         story.change(delete).expect("it goes");
@@ -684,7 +684,7 @@ fn of_very_many_attempts_the_first_and_the_newest_are_kept_and_the_others_counte
     for attempt in 1..=100 {
         story.say(
             1,
-            Word::Failed {
+            WorkerResult::Failed {
                 error: format!("failure {attempt}: {}", "x".repeat(3_000)),
             },
         );
@@ -712,7 +712,7 @@ fn of_very_many_attempts_the_first_and_the_newest_are_kept_and_the_others_counte
     full.set(|wanted| wanted.mailbox.max_bytes = 20_000);
     full.say(
         1,
-        Word::Failed {
+        WorkerResult::Failed {
             error: "x".repeat(3_000),
         },
     );
@@ -720,7 +720,7 @@ fn of_very_many_attempts_the_first_and_the_newest_are_kept_and_the_others_counte
         full.attempts(1).len() == 1 && full.row().bytes < 3_000,
         "a full mailbox keeps one short record"
     );
-    story.say(1, Word::Rejected { error: "no".into() });
+    story.say(1, WorkerResult::Rejected { error: "no".into() });
     for _ in 0..10 {
         story
             .change(Change::Redrive {
@@ -729,8 +729,8 @@ fn of_very_many_attempts_the_first_and_the_newest_are_kept_and_the_others_counte
                 rate: None,
             })
             .expect("it lives again");
-        (0..9).for_each(|_| story.say(1, Word::Failed { error: "no".into() }));
-        story.say(1, Word::Rejected { error: "no".into() });
+        (0..9).for_each(|_| story.say(1, WorkerResult::Failed { error: "no".into() }));
+        story.say(1, WorkerResult::Rejected { error: "no".into() });
     }
     assert_eq!(story.attempts(1).len(), 50, "of all lives together, too");
     let letter = report::dead_letter(&story.sim.cluster, &at(), "#1").expect("it is dead");
@@ -747,7 +747,7 @@ fn an_ask_counts_failed_attempts_but_not_returned_ones() {
         .expect("taken in")
         .first;
     story.settle();
-    story.say(number, Word::Returned);
+    story.say(number, WorkerResult::Returned);
     let asked = |story: &Story| report::asked(&story.sim.cluster, &at(), number, &asker()).expect("it is there");
     assert_eq!(
         asked(&story),
@@ -759,7 +759,7 @@ fn an_ask_counts_failed_attempts_but_not_returned_ones() {
     story.advance(ms(10));
     story.say(
         number,
-        Word::Failed {
+        WorkerResult::Failed {
             error: "not today".into(),
         },
     );
@@ -837,7 +837,7 @@ fn messages_go_to_the_idle_worker_if_a_node_lowers_the_prefetch_of_a_busy_one() 
         .holds(0)
         .into_iter()
         .skip(1)
-        .for_each(|number| story.say(number, Word::Untouched));
+        .for_each(|number| story.say(number, WorkerResult::Untouched));
     assert_eq!(
         (story.holds(0), story.holds(1).len(), story.row().redelivered),
         (vec![1], 9, 0)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_protocol::mail::Word;
+use pando_protocol::mail::WorkerResult;
 use pando_protocol::message::{Change, DifferenceKind};
 use pando_protocol::spec::DeliveryRate;
 use pando_rules_harness::rules::replay::restore;
@@ -88,7 +88,7 @@ fn retries_count_towards_the_rate() {
     let mut world = rested("mailbox = { rate = '1/m', retry_delay = '1s' }");
     send(&mut world, 1);
     let hands = holds(&world, 0);
-    answer(&mut world, 0, &hands, &Word::Failed { error: "no".into() });
+    answer(&mut world, 0, &hands, &WorkerResult::Failed { error: "no".into() });
     world.advance(MINUTE - ms(1));
     assert_eq!(delivered(&world), 1);
     world.advance(ms(1));
@@ -100,7 +100,7 @@ fn the_last_attempt_after_a_hang_gets_its_turn_although_no_other_message_waits()
     let mut world = rested("mailbox = { rate = '1/m', max_crashes = 2 }");
     send(&mut world, 1);
     let (hands, error) = (holds(&world, 0), "it hung".into());
-    answer(&mut world, 0, &hands, &Word::Hung { error });
+    answer(&mut world, 0, &hands, &WorkerResult::Hung { error });
     world.advance(MINUTE - ms(1));
     assert_eq!(delivered(&world), 1);
     world.advance(ms(1));
@@ -109,7 +109,7 @@ fn the_last_attempt_after_a_hang_gets_its_turn_although_no_other_message_waits()
 
 #[test]
 fn a_message_counts_again_if_a_node_or_a_worker_returns_it() {
-    for word in [Word::Untouched, Word::Returned] {
+    for word in [WorkerResult::Untouched, WorkerResult::Returned] {
         let mut world = with_rate("1/m");
         send(&mut world, 1);
         let hands = holds(&world, 0);
@@ -158,7 +158,7 @@ fn a_node_check_is_no_delivery_and_keeps_the_turn_of_its_message() {
     let holder = (0..8).find(|index| !holds(&world, *index).is_empty()).unwrap();
     assert_eq!(mailbox(&world).in_flight(), 1, "the second message waits for the check");
     let check = holds(&world, holder);
-    answer(&mut world, holder, &check, &Word::Untouched);
+    answer(&mut world, holder, &check, &WorkerResult::Untouched);
     world.advance(ms(900));
     assert_eq!((mailbox(&world).in_flight(), holds(&world, holder).len()), (1, 1));
     world.advance(ms(100));
@@ -174,7 +174,7 @@ fn a_message_whose_node_check_returns_after_a_pause_is_not_delivered() {
     let holder = (0..8).find(|index| !holds(&world, *index).is_empty()).unwrap();
     let check = holds(&world, holder);
     change(&mut world, Change::Pause(path(POOL)));
-    answer(&mut world, holder, &check, &Word::Untouched);
+    answer(&mut world, holder, &check, &WorkerResult::Untouched);
     assert_eq!(mailbox(&world).in_flight(), 0);
     change(&mut world, Change::Resume(path(POOL)));
     world.advance(ms(1_000));

@@ -5,7 +5,9 @@ use std::time::Duration;
 use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::NodeName;
 use pando_protocol::keyed::{Effects, FollowUp, StateChange};
-use pando_protocol::mail::{Hand, Letters, MessageStage, MessageStatus, NewMessage, Requester, Settlement, Word};
+use pando_protocol::mail::{
+    DeliveredMessage, Letters, MessageStage, MessageStatus, NewMessage, Requester, Settlement, WorkerResult,
+};
 use pando_protocol::message::{Change, MailChanged};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
@@ -134,7 +136,7 @@ impl Queue {
         ));
     }
 
-    pub fn hands(&self) -> Vec<Hand> {
+    pub fn hands(&self) -> Vec<DeliveredMessage> {
         let (node, known) = self.load.cluster.nodes.get_min().unwrap();
         deliveries(&self.load.cluster, node, known.current.unwrap(), 0, u64::MAX)
     }
@@ -147,14 +149,14 @@ impl Queue {
             .number
     }
 
-    pub fn settle(&mut self, hand: u64, word: Word) {
+    pub fn settle(&mut self, hand: u64, word: WorkerResult) {
         self.step(
             self.load
                 .report(JOBS, Observation::Settled(vec![Settlement { hand, word }])),
         );
     }
 
-    pub fn say(&mut self, id: &str, word: Word) {
+    pub fn say(&mut self, id: &str, word: WorkerResult) {
         self.settle(self.hand(id), word);
     }
 
@@ -243,23 +245,23 @@ pub fn message(id: &str) -> NewMessage {
     message
 }
 
-pub fn done(reply: &str) -> Word {
+pub fn done(reply: &str) -> WorkerResult {
     let reply = Some(reply.into());
-    Word::Done { reply }
+    WorkerResult::Done { reply }
 }
 
-pub fn failed(error: &str) -> Word {
-    Word::Failed { error: error.into() }
+pub fn failed(error: &str) -> WorkerResult {
+    WorkerResult::Failed { error: error.into() }
 }
 
-pub fn rejected() -> Word {
-    Word::Rejected { error: "no".into() }
+pub fn rejected() -> WorkerResult {
+    WorkerResult::Rejected { error: "no".into() }
 }
 
 /// A success that stores a state, and sends the follow-up `f1`.
-fn done_with_effects() -> Word {
+fn done_with_effects() -> WorkerResult {
     let mut effects = Effects::default();
     effects.state = StateChange::Replace("new".into());
     effects.follow_ups.push(FollowUp::new(path(JOBS), message("f1")));
-    Word::DoneWith(Box::new(effects))
+    WorkerResult::DoneWith(Box::new(effects))
 }

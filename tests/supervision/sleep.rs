@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::cause::ExitHow;
-use pando_protocol::mail::{Leftover, NewMessage, Readiness, Settlement, Word};
+use pando_protocol::mail::{Leftover, NewMessage, Readiness, Settlement, WorkerResult};
 use pando_protocol::message::{Change, DifferenceKind};
 use pando_protocol::schedule::SendTime;
 use pando_protocol::session::Observation;
@@ -81,7 +81,7 @@ pub fn holds(world: &World, index: u32) -> Vec<u64> {
     run.into_iter().flat_map(|run| run.held.keys().copied()).collect()
 }
 
-pub fn answer(world: &mut World, index: u32, hands: &[u64], word: &Word) {
+pub fn answer(world: &mut World, index: u32, hands: &[u64], word: &WorkerResult) {
     let results = hands.iter().map(|hand| Settlement {
         hand: *hand,
         word: word.clone(),
@@ -92,12 +92,12 @@ pub fn answer(world: &mut World, index: u32, hands: &[u64], word: &Word) {
 }
 
 pub fn finish(world: &mut World, index: u32) {
-    answer(world, index, &holds(world, index), &Word::Done { reply: None });
+    answer(world, index, &holds(world, index), &WorkerResult::Done { reply: None });
 }
 
 fn fail(world: &mut World, index: u32) {
     let error = "the database is away".into();
-    answer(world, index, &holds(world, index), &Word::Failed { error });
+    answer(world, index, &holds(world, index), &WorkerResult::Failed { error });
 }
 
 /// The story for the recorded logs: a pool with a rate wakes for a backlog, and sleeps again.
@@ -254,7 +254,7 @@ fn the_wait_of_a_message_goes_on_counting_when_a_node_returns_it() {
     };
     world.say(run.node.as_str(), lowered);
     let returned = holds(&world, 0)[1..].to_vec();
-    answer(&mut world, 0, &returned, &Word::Untouched);
+    answer(&mut world, 0, &returned, &WorkerResult::Untouched);
     world.advance(ms(250));
     assert_eq!(awake(&world), [0, 1, 2, 3]);
 }
@@ -384,7 +384,7 @@ fn a_worker_keeps_its_budget_and_its_backoff_through_a_sleep() {
         send(&mut world, 1);
         // A success would reset the backoff.
         let hands = holds(&world, 0);
-        answer(&mut world, 0, &hands, &Word::Rejected { error: "no".into() });
+        answer(&mut world, 0, &hands, &WorkerResult::Rejected { error: "no".into() });
         world.crash("/t/w/0", 1);
         assert_eq!(world.run("/t/w/0").map(|run| run.delay), delay.map(ms));
         assert_eq!(world.member("/t/w/0").has_failed_alone(), delay.is_none());
@@ -435,7 +435,7 @@ fn a_last_attempt_that_only_a_new_run_may_take_wakes_one_worker() {
     world.sim.runners.values_mut().for_each(|runner| runner.is_slow = true);
     let hung = Settlement {
         hand: hand[0],
-        word: Word::Hung { error },
+        word: WorkerResult::Hung { error },
     };
     let node = world.node_of("/t/w/0").unwrap();
     world.say(&node, Observation::Settled(vec![hung]));
@@ -454,7 +454,7 @@ fn a_last_attempt_wakes_no_worker_if_two_are_awake() {
         &mut world,
         0,
         &hands,
-        &Word::Hung {
+        &WorkerResult::Hung {
             error: "it hung".into(),
         },
     );

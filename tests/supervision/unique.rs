@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::keyed::{Effects, FollowUp, Sending};
-use pando_protocol::mail::{Letters, MessageStage, NewMessage, SendOutcome, Word};
+use pando_protocol::mail::{Letters, MessageStage, NewMessage, SendOutcome, WorkerResult};
 use pando_protocol::message::{Change, MailChanged, Write};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::schedule::SendTime;
@@ -73,10 +73,10 @@ fn payloads(queue: &Queue) -> Vec<String> {
         .collect()
 }
 
-fn done_with(follow_ups: Vec<FollowUp>) -> Word {
+fn done_with(follow_ups: Vec<FollowUp>) -> WorkerResult {
     let mut effects = Effects::default();
     effects.follow_ups = follow_ups;
-    Word::DoneWith(Box::new(effects))
+    WorkerResult::DoneWith(Box::new(effects))
 }
 
 #[test]
@@ -132,8 +132,8 @@ fn one_more_run_follows_a_send_while_a_worker_or_its_node_holds_the_earlier_mess
 fn a_message_that_waits_again_has_been_delivered_unless_its_node_returned_it_untouched() {
     for (word, earlier) in [
         (failed("no"), None),
-        (Word::Returned, None),
-        (Word::Untouched, Some("a1")),
+        (WorkerResult::Returned, None),
+        (WorkerResult::Untouched, Some("a1")),
     ] {
         let mut queue = Queue::new("retry_delay = '1h'");
         accept(&mut queue, "a1");

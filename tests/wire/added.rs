@@ -12,7 +12,7 @@ use pando_protocol::health::{HealthCoverage, HealthReport, HealthScope};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::mail::{Duplicates, Sent};
 use pando_protocol::message::{Difference, Settled};
-use pando_protocol::session::{Build, Ending, RunnerWord};
+use pando_protocol::session::{Build, Ending, RunnerMessage};
 use pando_protocol::spec::{ProcessSpec, Shutdown, Signal, TreePolicies, UpdatePolicy, WhenSpent};
 use pando_protocol::view::{BuildRow, ClusterRow, Explanation, NodeRow, StartFailure};
 use pando_protocol::{added, codec};
@@ -154,7 +154,7 @@ pub fn compare(golden: &mut Golden) {
         line(
             65,
             |of| {
-                if let RunnerWord::Holds { window, .. } = of {
+                if let RunnerMessage::Holds { window, .. } = of {
                     window
                 } else {
                     None
@@ -405,7 +405,7 @@ fn of_jobs(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
 fn of_suspect_nodes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     use pando_protocol::ids::{Incarnation, SessionId};
     use pando_protocol::message::{Found, Query};
-    use pando_protocol::session::{LeaderWord, Observation};
+    use pando_protocol::session::{LeaderMessage, Observation};
     use pando_protocol::view::AvoidedNode;
     use pando_supervision::cluster::NodePenalty;
     use pando_supervision::state::suspicion::PendingVerdict;
@@ -439,12 +439,12 @@ fn of_suspect_nodes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
             why: why(),
         }],
     );
-    let lacks = LeaderWord::Lacks {
+    let lacks = LeaderMessage::Lacks {
         session: SessionId(3),
         refused: 300,
         expected: 2,
     };
-    golden.values("TwinAndLacks", &[LeaderWord::Twin { why: why() }, lacks]);
+    golden.values("TwinAndLacks", &[LeaderMessage::Twin { why: why() }, lacks]);
     let avoided = Found::AvoidedNodes(vec![AvoidedNode::new(node(), why(), 300)]);
     golden.values("AvoidedNodes", &[(Query::AvoidedNodes, avoided)]);
     let setbacks = Refusal {
@@ -478,7 +478,7 @@ fn of_suspect_nodes(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
 fn of_large_clusters(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     use pando_protocol::ids::{NodeName, SessionId};
     use pando_protocol::message::{Found, Query};
-    use pando_protocol::session::{LeaderWord, Observation};
+    use pando_protocol::session::{LeaderMessage, Observation};
     use pando_supervision::cluster::Session;
     use pando_supervision::{Command, EndProof};
     let (lease, session) = (Duration::from_secs(10), SessionId(3));
@@ -493,8 +493,8 @@ fn of_large_clusters(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     golden.values(
         "LeaseWords",
         &[
-            LeaderWord::LeaseAdvice { index: 300, lease },
-            LeaderWord::GrantedFor {
+            LeaderMessage::LeaseAdvice { index: 300, lease },
+            LeaderMessage::GrantedFor {
                 nonce: 300,
                 session,
                 lease,
@@ -748,7 +748,7 @@ fn of_services() -> Vec<(String, Vec<u8>)> {
 }
 
 fn of_retries_and_states(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
-    use pando_protocol::mail::{Letters, MessageFilter, Treatment, Word};
+    use pando_protocol::mail::{Letters, MessageFilter, Treatment, WorkerResult};
     use pando_protocol::message::{Change, Query};
     use pando_protocol::spec::{MailboxSpec, ReadyOptions};
     use pando_supervision::Command;
@@ -774,7 +774,7 @@ fn of_retries_and_states(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     );
     golden.values(
         "HungAndCapacity",
-        &[(Word::Hung { error: text() }, Command::NoteMailCapacity(300))],
+        &[(WorkerResult::Hung { error: text() }, Command::NoteMailCapacity(300))],
     );
     golden.values("NoteCommitTime", &[Command::NoteCommitTime(Duration::from_millis(50))]);
     golden.values(
@@ -876,13 +876,13 @@ fn of_missed_times(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
 
 fn of_access(golden: &mut Golden) -> Vec<(String, Vec<u8>)> {
     use pando_protocol::message::{Found, Query};
-    use pando_protocol::session::LeaderWord;
+    use pando_protocol::session::LeaderMessage;
     use pando_protocol::token::{ListedToken, TokenHash};
 
     let node = || "n4".parse::<NodeName>().unwrap();
     golden.values(
         "RevokedNodes",
-        &[LeaderWord::RevokedNodes {
+        &[LeaderMessage::RevokedNodes {
             index: 300,
             until: [(node(), 400)].into(),
         }],

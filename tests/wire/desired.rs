@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pando_node_consensus::sessions::SentAssignments;
 use pando_node_runner::voters::assignments::Assignments;
-use pando_protocol::session::LeaderWord;
+use pando_protocol::session::LeaderMessage;
 use pando_rules_harness::rules::is_long_run;
 use pando_rules_harness::rules::recorded::{self, Log, Recorded};
 use pando_supervision::desired::desired;
@@ -35,8 +35,8 @@ fn follow(log: &Log, look_every: u64) -> usize {
                 .entry(id)
                 .or_insert_with(|| (SentAssignments::nothing((id, 1)), Assignments::default()));
             match sent.next(node, &cluster, index) {
-                Some(LeaderWord::Desired(whole)) => *known = Assignments::of(&whole),
-                Some(LeaderWord::Changes(changes)) => {
+                Some(LeaderMessage::Desired(whole)) => *known = Assignments::of(&whole),
+                Some(LeaderMessage::Changes(changes)) => {
                     let before = known.whole(id, index).run;
                     assert!(
                         changes.changed.run.iter().all(|run| !before.contains(run)),

@@ -8,7 +8,7 @@ use std::path::Path;
 use pando_client::page::{PageReceipt, PageRequest, PageResponse};
 use pando_protocol::golden::Golden;
 use pando_protocol::message::{Answer, Call, Channel, Item};
-use pando_protocol::session::{LeaderWord, Obituary, ObituaryReply, RunnerWord};
+use pando_protocol::session::{LeaderMessage, Obituary, ObituaryReply, RunnerMessage};
 use pando_protocol::spec::TreeSpec;
 use pando_supervision::cluster::{Member, Node};
 use pando_supervision::mail::Mailbox;
@@ -24,8 +24,8 @@ fn golden_bytes_of_messages_and_of_the_replicated_state_are_unchanged() {
     golden.values::<Call>("Call", &samples::calls());
     golden.values::<Answer>("Answer", &samples::answers());
     golden.values::<Item>("Item", &samples::items());
-    golden.values::<RunnerWord>("RunnerWord", &samples::runner_words());
-    golden.values::<LeaderWord>("LeaderWord", &samples::leader_words());
+    golden.values::<RunnerMessage>("RunnerWord", &samples::runner_words());
+    golden.values::<LeaderMessage>("LeaderWord", &samples::leader_words());
     golden.values::<Obituary>("Obituary", &samples::obituaries());
     golden.values(
         "ObituaryReply",

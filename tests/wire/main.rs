@@ -26,7 +26,7 @@ use counting::peak_while;
 use frames::{Frames, swollen};
 use pando_protocol::codec::{ENTRY_LIMIT, FRAME_LIMIT, MEMORY_FACTOR, decode, encode};
 use pando_protocol::message::{Answer, Call, Item};
-use pando_protocol::session::{LeaderWord, Obituary, ObituaryReply, RunnerWord};
+use pando_protocol::session::{LeaderMessage, Obituary, ObituaryReply, RunnerMessage};
 use pando_protocol::spec::TreeSpec;
 use pando_supervision::{Batch, Outcome};
 use samples::Elements;
@@ -57,12 +57,12 @@ fn stream_items_survive_hostile_bytes() {
 
 #[test]
 fn messages_of_runners_survive_hostile_bytes() {
-    survive::<RunnerWord, FRAME_LIMIT>("RunnerWord", &samples::runner_words(), |_| {});
+    survive::<RunnerMessage, FRAME_LIMIT>("RunnerWord", &samples::runner_words(), |_| {});
 }
 
 #[test]
 fn messages_of_leaders_survive_hostile_bytes() {
-    survive::<LeaderWord, FRAME_LIMIT>("LeaderWord", &samples::leader_words(), |_| {});
+    survive::<LeaderMessage, FRAME_LIMIT>("LeaderWord", &samples::leader_words(), |_| {});
 }
 
 #[test]
@@ -101,19 +101,19 @@ fn decoding_vectors_of_the_smallest_elements_stays_within_the_memory_limit_of_th
     swell::<TreeSpec, FRAME_LIMIT>("members", &one.members(), &two.members());
     swell::<TreeSpec, FRAME_LIMIT>("rules", &one.rules(), &two.rules());
     swell::<Call, FRAME_LIMIT>("members of a call", &one.call(), &two.call());
-    swell::<LeaderWord, FRAME_LIMIT>("bare wanted runs", &one.bare_runs(), &two.bare_runs());
-    swell::<LeaderWord, FRAME_LIMIT>("rich wanted runs", &one.rich_runs(), &two.rich_runs());
-    swell::<LeaderWord, FRAME_LIMIT>("endings", &one.endings(), &two.endings());
-    swell::<RunnerWord, FRAME_LIMIT>("labels", &one.labels(), &two.labels());
-    swell::<RunnerWord, FRAME_LIMIT>("sessions", &one.sessions(), &two.sessions());
+    swell::<LeaderMessage, FRAME_LIMIT>("bare wanted runs", &one.bare_runs(), &two.bare_runs());
+    swell::<LeaderMessage, FRAME_LIMIT>("rich wanted runs", &one.rich_runs(), &two.rich_runs());
+    swell::<LeaderMessage, FRAME_LIMIT>("endings", &one.endings(), &two.endings());
+    swell::<RunnerMessage, FRAME_LIMIT>("labels", &one.labels(), &two.labels());
+    swell::<RunnerMessage, FRAME_LIMIT>("sessions", &one.sessions(), &two.sessions());
     swell::<Answer, FRAME_LIMIT>("rows of a tree", &one.tree_rows(), &two.tree_rows());
     swell::<Answer, FRAME_LIMIT>("rows of a history", &one.history_rows(), &two.history_rows());
     swell::<Answer, FRAME_LIMIT>("differences", &one.differences(), &two.differences());
     swell::<Answer, FRAME_LIMIT>("causes", &one.causes(), &two.causes());
     swell::<Call, FRAME_LIMIT>("messages that are sent", &one.messages(), &two.messages());
     swell::<Answer, FRAME_LIMIT>("dead letters", &one.dead_letters(), &two.dead_letters());
-    swell::<LeaderWord, FRAME_LIMIT>("hands", &one.hands(), &two.hands());
-    swell::<RunnerWord, FRAME_LIMIT>("settlements", &one.settlements(), &two.settlements());
+    swell::<LeaderMessage, FRAME_LIMIT>("hands", &one.hands(), &two.hands());
+    swell::<RunnerMessage, FRAME_LIMIT>("settlements", &one.settlements(), &two.settlements());
     swell::<Item, FRAME_LIMIT>("mistakes", &one.mistakes(), &two.mistakes());
     swell::<Batch, ENTRY_LIMIT>("ticks", &one.ticks(), &two.ticks());
     swell::<Batch, ENTRY_LIMIT>("observations", &one.observations(), &two.observations());

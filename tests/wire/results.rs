@@ -11,7 +11,7 @@ use pando_protocol::mail::{
     Cancellation, DeathKind, ErrorCounts, Letters, MessageFilter, MessageStage, MessageStatus, Purgeable, Requester,
 };
 use pando_protocol::message::{Change, Found, MailChanged, Query};
-use pando_protocol::session::LeaderWord;
+use pando_protocol::session::LeaderMessage;
 use pando_protocol::spec::{MailboxSpec, SleepSpec};
 use pando_supervision::Command;
 use pando_supervision::cluster::{DownReason, Finishing, Process, Run, Session, StopReason, Supervisor};
@@ -74,7 +74,7 @@ pub fn compare(golden: &mut Golden) {
     golden.values("CancelEvent", &[EventFacts::MessageCancelled { id: "a".into() }]);
     golden.values(
         "CancelWord",
-        &[LeaderWord::Cancel {
+        &[LeaderMessage::Cancel {
             session: SessionId(2),
             hands: vec![300],
         }],
@@ -99,7 +99,7 @@ fn planned_stops(golden: &mut Golden) {
     );
     golden.values(
         "FinishingWord",
-        &[LeaderWord::Finishing {
+        &[LeaderMessage::Finishing {
             session: SessionId(2),
             index: 300,
             runs: [(Incarnation(7), TIME)].into(),

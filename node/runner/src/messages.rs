@@ -14,7 +14,7 @@ use pando_node_guard::BootTime;
 use pando_node_guard::messages::{FromGuard, Renewal, ToGuard, VoterAddress};
 use pando_protocol::cause::Exit;
 use pando_protocol::ids::{Incarnation, Path, SessionId};
-use pando_protocol::mail::{Hand, Readiness, Settlement};
+use pando_protocol::mail::{DeliveredMessage, Readiness, Settlement};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Command, ProcessSpec, Signal};
 use tokio::sync::{mpsc, oneshot};
@@ -55,7 +55,7 @@ pub enum ChildOrder {
     /// Sends a signal to the main process of a run.
     Signal(Incarnation, Signal, SignalReply),
     /// Delivers messages to their workers.
-    Deliver(Vec<Hand>),
+    Deliver(Vec<DeliveredMessage>),
     /// Withdraws these deliveries of a session from their workers, because their messages were cancelled.
     Cancel(SessionId, Vec<u64>),
     /// Pauses (`true`) or resumes reading message results from the workers' sockets. The workers' timeouts pause too,

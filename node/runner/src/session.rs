@@ -43,7 +43,7 @@ use std::time::Duration;
 
 use pando_node_guard::BootTime;
 use pando_protocol::ids::{NodeName, SessionId};
-use pando_protocol::session::{Desired, NodeRole, RunnerWord};
+use pando_protocol::session::{Desired, NodeRole, RunnerMessage};
 use pando_protocol::spec::Label;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -158,9 +158,9 @@ struct HeldSession {
     leader: Option<NodeName>,
     /// When the last answer that renewed the lease arrived.
     renewed_at: Option<BootTime>,
-    /// The last [`RunnerWord::Holds`] that was sent to all voters. It names this session and the newest mailbox
+    /// The last [`RunnerMessage::Holds`] that was sent to all voters. It names this session and the newest mailbox
     /// delivery that the node has received.
-    last_holds: Option<RunnerWord>,
+    last_holds: Option<RunnerMessage>,
     leaving: Option<ShutdownProgress>,
     finishing: FinishingRuns,
     given_back: GivenBack,

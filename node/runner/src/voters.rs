@@ -41,7 +41,7 @@ use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
 use pando_protocol::pauses::Pauses;
 use pando_protocol::service::RoutingTable;
-use pando_protocol::session::{Build, DesiredChanges, LeaderWord, Members, RunnerWord};
+use pando_protocol::session::{Build, DesiredChanges, LeaderMessage, Members, RunnerMessage};
 use rand::RngExt;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
@@ -83,7 +83,7 @@ pub enum VoterEvent {
     /// A stream to the voter has opened, so the runner must send all unconfirmed messages again.
     Connected(NodeName),
     /// A message from the voter.
-    Message(NodeName, LeaderWord),
+    Message(NodeName, LeaderMessage),
     /// The leader has sent changes to its list of what should run on this node. The event also carries the whole new
     /// list, in case the node has not acted on the previous one.
     Changed(NodeName, DesiredChanges, Assignments),
@@ -95,9 +95,9 @@ type Stream = (FrameWriter, FrameReader);
 /// The sending ends of the queues to one voter.
 #[derive(Debug, Clone)]
 struct VoterSender {
-    lease: mpsc::Sender<RunnerWord>,
-    session: mpsc::Sender<RunnerWord>,
-    mail: mpsc::Sender<RunnerWord>,
+    lease: mpsc::Sender<RunnerMessage>,
+    session: mpsc::Sender<RunnerMessage>,
+    mail: mpsc::Sender<RunnerMessage>,
     /// The number of lease renewal requests that were queued for this voter since its connection last acknowledged a
     /// packet.
     unacknowledged: Arc<AtomicU32>,
@@ -105,9 +105,9 @@ struct VoterSender {
 
 /// The receiving ends of the queues to one voter.
 struct VoterQueues {
-    lease: mpsc::Receiver<RunnerWord>,
-    session: mpsc::Receiver<RunnerWord>,
-    mail: mpsc::Receiver<RunnerWord>,
+    lease: mpsc::Receiver<RunnerMessage>,
+    session: mpsc::Receiver<RunnerMessage>,
+    mail: mpsc::Receiver<RunnerMessage>,
 }
 
 impl VoterSender {
@@ -130,18 +130,18 @@ impl VoterSender {
         )
     }
 
-    fn send(&self, message: &RunnerWord, window: Option<u64>) {
+    fn send(&self, message: &RunnerMessage, window: Option<u64>) {
         match message {
-            RunnerWord::Beat { .. } => {
+            RunnerMessage::Beat { .. } => {
                 self.unacknowledged.fetch_add(1, Ordering::Relaxed);
                 _ = self.lease.try_send(message.clone());
             }
-            RunnerWord::Ask(_) | RunnerWord::Observe { .. } | RunnerWord::Build(_) => {
+            RunnerMessage::Ask(_) | RunnerMessage::Observe { .. } | RunnerMessage::Build(_) => {
                 _ = self.session.try_send(message.clone());
             }
-            &RunnerWord::Holds { session, hand, .. } => {
+            &RunnerMessage::Holds { session, hand, .. } => {
                 _ = self.session.try_send(message.clone());
-                _ = self.mail.try_send(RunnerWord::Holds { session, hand, window });
+                _ = self.mail.try_send(RunnerMessage::Holds { session, hand, window });
             }
         }
     }
@@ -171,8 +171,8 @@ pub struct Voters {
 impl Voters {
     /// Creates a value for tests, in which one channel stands for all streams of a voter. A real node uses [`connect`].
     #[cfg(test)]
-    pub fn new(senders: BTreeMap<NodeName, mpsc::Sender<RunnerWord>>) -> Self {
-        let sender = |messages: mpsc::Sender<RunnerWord>| VoterSender {
+    pub fn new(senders: BTreeMap<NodeName, mpsc::Sender<RunnerMessage>>) -> Self {
+        let sender = |messages: mpsc::Sender<RunnerMessage>| VoterSender {
             lease: messages.clone(),
             session: messages.clone(),
             mail: messages,
@@ -218,7 +218,7 @@ impl Voters {
     }
 
     /// Sends a message to every voter.
-    pub fn broadcast(&self, message: &RunnerWord) {
+    pub fn broadcast(&self, message: &RunnerMessage) {
         self.senders
             .borrow()
             .values()
@@ -226,7 +226,7 @@ impl Voters {
     }
 
     /// Sends a message to one voter.
-    pub fn send_to(&self, voter: &NodeName, message: &RunnerWord) {
+    pub fn send_to(&self, voter: &NodeName, message: &RunnerMessage) {
         if let Some(sender) = self.senders.borrow().get(voter) {
             sender.send(message, self.window);
         }
@@ -284,7 +284,7 @@ pub struct OwnVoter {
     /// The name of this node.
     pub name: NodeName,
     /// Passes a lease renewal request to the local voter, together with the channel for the answer.
-    pub beat: Arc<dyn Fn(RunnerWord, mpsc::Sender<LeaderWord>) + Send + Sync>,
+    pub beat: Arc<dyn Fn(RunnerMessage, mpsc::Sender<LeaderMessage>) + Send + Sync>,
     /// Asks the local voter whether the cluster has no other node.
     pub is_alone: Arc<dyn Fn() -> bool + Send + Sync>,
 }
@@ -544,13 +544,13 @@ impl VoterLink {
     /// Passes lease renewal requests directly to the voter in this process, in place of a network stream. This stops if
     /// the network streams that carry that voter's orders fail. That is intended, because a node that cannot receive
     /// orders must not keep its lease.
-    async fn beat_here(&self, own: &OwnVoter, beats: &mut mpsc::Receiver<RunnerWord>) -> io::Result<()> {
+    async fn beat_here(&self, own: &OwnVoter, beats: &mut mpsc::Receiver<RunnerMessage>) -> io::Result<()> {
         let (answer, mut answers) = mpsc::channel(BEATS_WAITING);
         loop {
             tokio::select! {
                 biased;
                 Some(message) = answers.recv() => {
-                    if matches!(message, LeaderWord::Answer { .. }) {
+                    if matches!(message, LeaderMessage::Answer { .. }) {
                         self.detours.note_answer(&self.name, self.stretched(self.dial) * 3);
                     }
                     _ = self.events.send(VoterEvent::Message(self.name.clone(), message)).await;
@@ -571,7 +571,7 @@ impl VoterLink {
         route: &Route,
         channel: Channel,
         first: Stream,
-        queued: &mut mpsc::Receiver<RunnerWord>,
+        queued: &mut mpsc::Receiver<RunnerMessage>,
     ) -> io::Result<()> {
         let mut stream = first;
         loop {
@@ -592,7 +592,7 @@ impl VoterLink {
     async fn carry(
         &self,
         (mut writer, mut reader): Stream,
-        queued: &mut mpsc::Receiver<RunnerWord>,
+        queued: &mut mpsc::Receiver<RunnerMessage>,
         mut before_writing: impl FnMut(),
     ) -> io::Result<()> {
         let writing = async {
@@ -617,21 +617,21 @@ impl VoterLink {
                     false => decode(&body),
                 };
                 let event = match message.map_err(FrameError::from)? {
-                    LeaderWord::Part(part) => {
+                    LeaderMessage::Part(part) => {
                         parts.push(part);
                         continue;
                     }
-                    LeaderWord::Desired(last) => {
+                    LeaderMessage::Desired(last) => {
                         let desired = last.after(std::mem::take(&mut parts));
                         all = Assignments::of(&desired);
-                        VoterEvent::Message(self.name.clone(), LeaderWord::Desired(desired))
+                        VoterEvent::Message(self.name.clone(), LeaderMessage::Desired(desired))
                     }
-                    LeaderWord::Changes(mut changes) => {
+                    LeaderMessage::Changes(mut changes) => {
                         changes.changed = changes.changed.after(std::mem::take(&mut parts));
                         all.change(&changes);
                         VoterEvent::Changed(self.name.clone(), changes, all.clone())
                     }
-                    answer @ LeaderWord::Answer { .. } => {
+                    answer @ LeaderMessage::Answer { .. } => {
                         self.detours.note_answer(&self.name, self.stretched(self.dial) * 3);
                         VoterEvent::Message(self.name.clone(), answer)
                     }
@@ -649,11 +649,11 @@ impl VoterLink {
     }
 }
 
-fn decode(body: &[u8]) -> Result<LeaderWord, CodecError> {
-    let mut message = codec::decode::<LeaderWord, FRAME_LIMIT>(body)?;
-    if let LeaderWord::Desired(runs)
-    | LeaderWord::Part(runs)
-    | LeaderWord::Changes(DesiredChanges { changed: runs, .. }) = &mut message
+fn decode(body: &[u8]) -> Result<LeaderMessage, CodecError> {
+    let mut message = codec::decode::<LeaderMessage, FRAME_LIMIT>(body)?;
+    if let LeaderMessage::Desired(runs)
+    | LeaderMessage::Part(runs)
+    | LeaderMessage::Changes(DesiredChanges { changed: runs, .. }) = &mut message
     {
         share_specs(runs);
     }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use pando_node_host::deadline::until;
 use pando_node_telemetry::traces::Handling;
 use pando_protocol::ids::{Incarnation, Path};
-use pando_protocol::mail::{Hand, Settlement, Word};
+use pando_protocol::mail::{DeliveredMessage, Settlement, WorkerResult};
 use pando_protocol::worker::{Lines, MAX_LINE};
 use rustix::process::Pid;
 use tokio::io::Interest;
@@ -48,7 +48,7 @@ enum WorkerOrder {
     Limits(WorkerLimits),
     RunsBelow(Pid),
     Begun,
-    Deliver(Vec<Hand>),
+    Deliver(Vec<DeliveredMessage>),
     Cancel(Arc<[u64]>),
     Finish(Instant),
     Stop(Option<Duration>),
@@ -127,7 +127,7 @@ impl WorkerHandle {
     }
 
     /// Queues messages for the worker.
-    pub fn deliver(&self, deliveries: Vec<Hand>) {
+    pub fn deliver(&self, deliveries: Vec<DeliveredMessage>) {
         self.order(WorkerOrder::Deliver(deliveries));
     }
 
@@ -220,11 +220,11 @@ impl WorkerTask {
                 }
                 Wakeup::Order(Some(WorkerOrder::Begun)) => self.state.begun(Instant::now()),
                 Wakeup::Order(Some(WorkerOrder::Deliver(mut deliveries))) => {
-                    let node_checks = deliveries.extract_if(.., |hand| hand.is_probe());
+                    let node_checks = deliveries.extract_if(.., |hand| hand.is_node_check());
                     let answers: Vec<_> = node_checks
                         .map(|check| Settlement {
                             hand: check.number,
-                            word: Word::Untouched,
+                            word: WorkerResult::Untouched,
                         })
                         .collect();
                     if !answers.is_empty() {

@@ -78,7 +78,7 @@ pub enum Part {
     /// A child that has a reservation in a session.
     Reserved(NodeName, SessionId, Path),
     /// A delivery to a worker in a session, with the number of the delivery.
-    Hand(NodeName, SessionId, u64, Delivery),
+    Delivery(NodeName, SessionId, u64, Delivery),
     /// A worker of a mailbox. The snapshot omits the list of messages that the worker holds, because loading rebuilds
     /// that list from the stored deliveries.
     Worker(Path, Path, Arc<Worker>),
@@ -357,7 +357,9 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::Crash(path, crash) => window(member(&mut cluster, &path)?).crashes.push_back(crash),
             Part::Assigned(node, id, path) => _ = session(&mut cluster, &node, id)?.assigned.insert(path),
             Part::Reserved(node, id, path) => _ = session(&mut cluster, &node, id)?.reserved.insert(path),
-            Part::Hand(node, id, number, held) => _ = session(&mut cluster, &node, id)?.deliveries.insert(number, held),
+            Part::Delivery(node, id, number, held) => {
+                _ = session(&mut cluster, &node, id)?.deliveries.insert(number, held)
+            }
             Part::Worker(path, name, worker) => _ = mailbox(&mut cluster, &path)?.workers.insert(name, worker),
             Part::Accusation(path, number, accusation) => {
                 mailbox(&mut cluster, &path)?.accusations.insert(number, accusation);
@@ -501,7 +503,7 @@ fn session_parts(node: &NodeName, id: SessionId, session: &mut Session) -> impl 
         .chain(
             deliveries
                 .into_iter()
-                .map(move |(number, held)| Part::Hand(of_hand.clone(), id, number, held)),
+                .map(move |(number, held)| Part::Delivery(of_hand.clone(), id, number, held)),
         )
 }
 

@@ -6,7 +6,7 @@
 //!                               └──── Settlement ◄──┴───── worker::FromWorker ── worker
 //! ```
 //!
-//! The runner is the part of a node that runs its children. A [`Hand`] is one delivery of a message, and a
+//! The runner is the part of a node that runs its children. A [`DeliveredMessage`] is one delivery of a message, and a
 //! [`Settlement`] reports the outcome of that delivery.
 
 pub(crate) mod effects;
@@ -330,7 +330,7 @@ pub enum Leftover {
 
 /// One delivery of a message, which the cluster sends to the node of a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hand {
+pub struct DeliveredMessage {
     /// The number of the delivery. The deliveries to each node session are numbered from 1 without gaps, in the order
     /// in which they are sent. A node that has received a higher number has therefore received this delivery too.
     pub number: u64,
@@ -352,10 +352,10 @@ pub struct Hand {
     pub payload: Payload,
 }
 
-impl Hand {
+impl DeliveredMessage {
     /// Turns this delivery into an empty one that only tests whether the node is alive. The node returns it at once,
     /// without passing it to the worker.
-    pub fn into_probe(self) -> Self {
+    pub fn into_node_check(self) -> Self {
         Self {
             attempt: 0,
             headers: Headers::new(),
@@ -365,8 +365,8 @@ impl Hand {
     }
 
     /// Whether this is an empty delivery that only tests whether the node is alive. The node must return it as
-    /// [`Word::Untouched`].
-    pub fn is_probe(&self) -> bool {
+    /// [`WorkerResult::Untouched`].
+    pub fn is_node_check(&self) -> bool {
         self.attempt == 0
     }
 }
@@ -374,23 +374,23 @@ impl Hand {
 /// The outcome of one delivery of a message, as the worker or its node reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settlement {
-    /// The number of the [`Hand`].
+    /// The number of the [`DeliveredMessage`].
     pub hand: u64,
     /// The outcome.
-    pub word: Word,
+    pub word: WorkerResult,
 }
 
 impl Settlement {
     /// An upper bound of the bytes that this outcome of a delivery takes in a queue or on the network.
     pub fn weight(&self) -> usize {
         let content = match &self.word {
-            Word::Done { reply } => reply.as_ref().map_or(0, Payload::len),
-            Word::DoneWith(effects) => effects.weight(),
-            Word::Failed { error }
-            | Word::Rejected { error }
-            | Word::RetryAfter { error, .. }
-            | Word::Hung { error } => error.len(),
-            Word::Returned | Word::Untouched => 0,
+            WorkerResult::Done { reply } => reply.as_ref().map_or(0, Payload::len),
+            WorkerResult::DoneWith(effects) => effects.weight(),
+            WorkerResult::Failed { error }
+            | WorkerResult::Rejected { error }
+            | WorkerResult::RetryAfter { error, .. }
+            | WorkerResult::Hung { error } => error.len(),
+            WorkerResult::Returned | WorkerResult::Untouched => 0,
         };
         SETTLEMENT_OVERHEAD + content
     }
@@ -402,7 +402,7 @@ const SETTLEMENT_OVERHEAD: usize = 64;
 
 /// How a worker settles a message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Word {
+pub enum WorkerResult {
     /// The message is handled.
     Done {
         /// The reply for the sender, with at most [`MAX_PAYLOAD`] bytes.

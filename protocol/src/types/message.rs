@@ -50,8 +50,8 @@ const VERSIONS_TO_ANSWER: u8 = 64;
 pub enum Channel {
     /// A client's request: one [`Call`].
     Client = 1,
-    /// The session between a node and the cluster. The node sends [`crate::session::RunnerWord`]s, and receives
-    /// [`crate::session::LeaderWord`]s. Lease renewals and messages for workers have their own channels.
+    /// The session between a node and the cluster. The node sends [`crate::session::RunnerMessage`]s, and receives
+    /// [`crate::session::LeaderMessage`]s. Lease renewals and messages for workers have their own channels.
     Session = 2,
     /// One stream of Raft's appends.
     RaftAppend = 3,

@@ -6,7 +6,7 @@
 //!   runner ── Observe ──► the leader while it answers, else every voter        Session
 //!   runner ◄── Granted, Desired, Applied ── the confirmed leader only          Session
 //!   runner ── Beat ──► ◄── Answer                                              Lease
-//!   runner ── Holds ──► ◄── Hands                                              Mail
+//!   runner ── Holds ──► ◄── Deliveries                                         Mail
 //! ```
 //!
 //! The three streams are independent, so messages for workers cannot delay lease renewals or the starts and stops of
@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::types::cause::Exit;
 use crate::types::codec::table as added;
 use crate::types::ids::{Incarnation, NodeName, Path, SessionId};
-use crate::types::mail::{Hand, Readiness, Settlement};
+use crate::types::mail::{DeliveredMessage, Readiness, Settlement};
 use crate::types::service::{RoutingTable, ServiceRoutes};
 use crate::types::signal::Signal;
 use crate::types::spec::{Enforcement, Label, ProcessSpec, Shutdown};
@@ -35,7 +35,7 @@ pub const MAX_STORED_LEASE: Duration = Duration::from_secs(600);
 
 /// A message from a runner to the voters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RunnerWord {
+pub enum RunnerMessage {
     /// Requests a session. The node repeats this until one is granted.
     Ask(SessionRequest),
     /// Asks for the lease to be renewed.
@@ -50,7 +50,7 @@ pub enum RunnerWord {
         answered_age: Duration,
     },
     /// Reports something that happened on the node, such as the exit of a child. The node repeats its reports in order
-    /// until [`LeaderWord::Applied`] confirms them.
+    /// until [`LeaderMessage::Applied`] confirms them.
     Observe {
         /// The session.
         session: SessionId,
@@ -302,7 +302,7 @@ impl LocalRestart {
 
 /// A message from the confirmed leader to a runner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LeaderWord {
+pub enum LeaderMessage {
     /// The leader grants the node a session. The lease counts from the moment at which the node sent its request, which
     /// `nonce` identifies.
     Granted {
@@ -344,14 +344,14 @@ pub enum LeaderWord {
     /// The current voters and learners, to which the node sends its heartbeats from now on.
     Members(Members),
     /// Messages for the workers on this node, in order of their delivery number. A delivery may arrive more than once.
-    Hands {
+    Deliveries {
         /// The session.
         session: SessionId,
         /// The deliveries.
-        hands: Vec<Hand>,
+        hands: Vec<DeliveredMessage>,
     },
     /// One chunk of the list of runs that the node should have, if that list is too large for one network frame. The
-    /// last chunk comes as [`LeaderWord::Desired`].
+    /// last chunk comes as [`LeaderMessage::Desired`].
     Part(Desired),
     /// An update of the list of runs that the node should have. It holds only the differences from the previous list on
     /// this stream.
@@ -362,7 +362,7 @@ pub enum LeaderWord {
     /// machine get this instead of [`Self::Routes`].
     Routing(Arc<RoutingTable>),
     /// Tells the node which version of the replicated state machine the cluster uses. The leader sends this before it
-    /// delivers any mailbox messages ([`Self::Hands`]) under that version. Nodes that do not support version 7 never
+    /// delivers any mailbox messages ([`Self::Deliveries`]) under that version. Nodes that do not support version 7 never
     /// get this. A node that supports version 8 also gets it on the stream of its session.
     Rules(u32),
     /// The request for a session is refused, because another process keeps renewing a session of this node's name.
@@ -426,7 +426,7 @@ pub enum LeaderWord {
     },
 }
 
-impl LeaderWord {
+impl LeaderMessage {
     /// Splits a message that lists a node's runs into two smaller messages, so that they fit into frames. Returns
     /// `None` for other kinds of messages, and for a list of fewer than two runs.
     pub fn halves(mut self) -> Option<[Self; 2]> {

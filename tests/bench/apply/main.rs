@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{ClientId, Incarnation, NodeName, Path, SessionId};
-use pando_protocol::mail::{Leftover, Letters, NewMessage, Readiness, Settlement, Word};
+use pando_protocol::mail::{Leftover, Letters, NewMessage, Readiness, Settlement, WorkerResult};
 use pando_protocol::message::{Change, Write};
 use pando_protocol::session::{Ending, NodeRole, Observation, SessionRequest};
 use pando_protocol::spec::{
@@ -245,8 +245,8 @@ fn of_mail(bed: &Bed) -> Vec<(&'static str, Bed, Command)> {
     let again = again.after(again.started("/w/p/5"));
     let again = again.after(again.ready("/w/p/5"));
     let (from, letters) = (at.clone(), Letters::default());
-    let done = Word::Done { reply: None };
-    let failed = Word::Failed {
+    let done = WorkerResult::Done { reply: None };
+    let failed = WorkerResult::Failed {
         error: "it cannot be handled".into(),
     };
     vec![
@@ -302,7 +302,10 @@ impl Bed {
         bed = bed.after(bed.request("idle"));
         bed = bed.sent(BATCH * WORKERS as usize);
         for worker in 0..WORKERS {
-            bed = bed.after(bed.settle(&format!("/w/p/{worker}"), &Word::Rejected { error: "never".into() }));
+            bed = bed.after(bed.settle(
+                &format!("/w/p/{worker}"),
+                &WorkerResult::Rejected { error: "never".into() },
+            ));
         }
         bed.sent(MESSAGES)
     }
@@ -501,7 +504,7 @@ impl Bed {
     }
 
     /// A worker says this of [`BATCH`] messages that it holds.
-    fn settle(&self, text: &str, word: &Word) -> Command {
+    fn settle(&self, text: &str, word: &WorkerResult) -> Command {
         let hands: Vec<u64> = self.holds(text).into_iter().take(BATCH).collect();
         assert_eq!(hands.len(), BATCH, "{text} holds fewer");
         let settled = hands

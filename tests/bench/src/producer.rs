@@ -52,12 +52,6 @@ impl Producer {
         Self { queue }
     }
 
-    /// Sends a message and waits until it is durable. If its request fails, all messages in that request get the same
-    /// error.
-    pub async fn send(&self, message: NewMessage) -> Result<Receipt, Arc<ClientError>> {
-        self.submit(message).await.outcome().await
-    }
-
     /// Queues a message, and returns a handle for its outcome. This waits while [`MAX_BATCH`] other messages are
     /// queued.
     pub async fn submit(&self, message: NewMessage) -> Pending {

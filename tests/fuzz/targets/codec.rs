@@ -7,7 +7,7 @@ use pando_client::page::PageRequest;
 use pando_node_host::transport::cluster_id_check::Handshake;
 use pando_protocol::codec::{FRAME_LIMIT, LENGTH_BYTES, decode, encode};
 use pando_protocol::message::{Answer, Call, Change, Found, Item, Query};
-use pando_protocol::session::{LeaderWord, Obituary, RunnerWord};
+use pando_protocol::session::{LeaderMessage, Obituary, RunnerMessage};
 use pando_protocol::spec::TreeSpec;
 use pando_supervision::parts::Part;
 use pando_supervision::{Batch, Outcome};
@@ -38,8 +38,8 @@ pub const PARSERS: &[Parser] = &[
     body::<Call>("Call"),
     body::<Answer>("Answer"),
     body::<Item>("Item"),
-    body::<RunnerWord>("RunnerWord"),
-    body::<LeaderWord>("LeaderWord"),
+    body::<RunnerMessage>("RunnerWord"),
+    body::<LeaderMessage>("LeaderWord"),
     body::<Obituary>("Obituary"),
     body::<PageRequest>("PageRequest"),
     body::<Batch>("Batch"),
@@ -55,8 +55,8 @@ pub const PARSERS: &[Parser] = &[
     body::<wire::AppendAnswer>("RaftAppendAnswer"),
     // The variants that were added later have their own golden bytes.
     body::<Call>("HandoverCalls"),
-    body::<LeaderWord>("LeaseWords"),
-    body::<LeaderWord>("RevokedNodes"),
+    body::<LeaderMessage>("LeaseWords"),
+    body::<LeaderMessage>("RevokedNodes"),
     body::<Change>("SetStates"),
     body::<(Query, Found)>("Problems"),
 ];

@@ -29,7 +29,7 @@ fn pool(workers: u32) -> Story {
 }
 
 /// Lets this one of two workers have the message, and report this.
-fn say_as(story: &mut Story, worker: u32, number: u64, word: Word) {
+fn say_as(story: &mut Story, worker: u32, number: u64, word: WorkerResult) {
     story.change(Change::Stop(story.worker(1 - worker))).unwrap();
     story.change(Change::Start(story.worker(worker))).unwrap();
     story.advance(ms(1_000));
@@ -42,7 +42,7 @@ fn say_as(story: &mut Story, worker: u32, number: u64, word: Word) {
 fn lettered() -> Story {
     let mut story = pool(2);
     add_neighbours(&mut story);
-    let rejection = Word::Rejected {
+    let rejection = WorkerResult::Rejected {
         error: "Timeout".into(),
     };
     for (id, key, first, last_worker, last) in [
@@ -124,10 +124,10 @@ fn ids_that_name_no_dead_letter_do_not_stand_for_all() {
 fn the_selector_for_any_text_searches_the_reason_the_errors_and_the_output_of_all_lives() {
     let mut story = pool(1);
     let redriven = send(&mut story, "redriven", None);
-    story.say(redriven, Word::Rejected { error: "old".into() });
+    story.say(redriven, WorkerResult::Rejected { error: "old".into() });
     let (from, letters, rate) = (at(), Letters::default(), None);
     story.change(Change::Redrive { from, letters, rate }).unwrap();
-    story.say(redriven, Word::Rejected { error: "new".into() });
+    story.say(redriven, WorkerResult::Rejected { error: "new".into() });
     let crashed = send(&mut story, "crashed", None);
     for _ in 0..2 {
         story.crash(0, &[crashed]);

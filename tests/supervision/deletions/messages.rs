@@ -29,12 +29,12 @@ fn stocked() -> Story {
     let crash = |story: &mut Story, on: u64, started: &[u64]| story.crash(story.holder(on).unwrap(), started);
     let states = set_states(at(), &["idle", "idle2", "delayed", "running"]);
     story.change(states).unwrap();
-    let postponed = Word::RetryAfter {
+    let postponed = WorkerResult::RetryAfter {
         error: "later".into(),
         after: HOUR,
     };
     for (id, word) in [
-        ("done", Word::Done { reply: None }),
+        ("done", WorkerResult::Done { reply: None }),
         ("dead", rejected()),
         ("delayed", failed("Timeout\nof the disk")),
         ("postponed", postponed),

@@ -1,6 +1,6 @@
 //! Tests planned stops among several mailboxes, messages or nested supervisors that differ.
 
-use pando_protocol::mail::{Readiness, Settlement, Word};
+use pando_protocol::mail::{Readiness, Settlement, WorkerResult};
 use pando_rules_harness::rules::stored::stored;
 
 use super::*;
@@ -159,7 +159,7 @@ fn an_update_names_the_oldest_message_that_has_not_failed_before() {
     send(&mut world, "/t/w", "retried");
     let failure = Settlement {
         hand: crate::sleep::holds(&world, 0)[0],
-        word: Word::Failed { error: "no".into() },
+        word: WorkerResult::Failed { error: "no".into() },
     };
     world.say(&world.node_of("/t/w/0").unwrap(), Observation::Settled(vec![failure]));
     world.apply(&version("new"));

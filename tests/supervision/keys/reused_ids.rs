@@ -10,14 +10,14 @@ fn with_key(id: &str, key: Option<&str>) -> NewMessage {
     key.map_or(plain.clone(), |key| plain.with_key(key))
 }
 
-fn sending(to: &str, messages: &[NewMessage]) -> Word {
+fn sending(to: &str, messages: &[NewMessage]) -> WorkerResult {
     let mut effects = Effects::default();
     effects.state = StateChange::Replace("debited".into());
     effects.follow_ups = messages
         .iter()
         .map(|message| FollowUp::new(path(to), message.clone()))
         .collect();
-    Word::DoneWith(Box::new(effects))
+    WorkerResult::DoneWith(Box::new(effects))
 }
 
 #[test]

@@ -35,7 +35,7 @@ fn good_messages_between_failing_ones_run_at_full_speed() {
 fn a_good_message_is_not_delayed_by_messages_that_fail_slowly_or_hang() {
     let hung = (
         secs(30),
-        Word::Hung {
+        WorkerResult::Hung {
             error: "it hung".into(),
         },
     );

@@ -22,16 +22,16 @@ pub struct Call {
 }
 
 /// How long a handler takes, and what it reports then.
-pub type Outcome = (Duration, Word);
+pub type Outcome = (Duration, WorkerResult);
 
 pub fn done(millis: u64) -> Outcome {
-    (ms(millis), Word::Done { reply: None })
+    (ms(millis), WorkerResult::Done { reply: None })
 }
 
 pub fn failed(millis: u64) -> Outcome {
     (
         ms(millis),
-        Word::Failed {
+        WorkerResult::Failed {
             error: "it is down".into(),
         },
     )
@@ -40,7 +40,7 @@ pub fn failed(millis: u64) -> Outcome {
 pub fn retry_after(after: Duration) -> Outcome {
     (
         STEP,
-        Word::RetryAfter {
+        WorkerResult::RetryAfter {
             error: "later".into(),
             after,
         },

@@ -17,7 +17,7 @@ fn second(story: &mut Story, fails: impl Fn(u64) -> bool) {
         match fails(number) {
             true => story.say(
                 number,
-                Word::Failed {
+                WorkerResult::Failed {
                     error: "the database is down".into(),
                 },
             ),
@@ -70,7 +70,7 @@ fn crashes_and_hangs_skip_the_retry_delay_and_three_of_them_make_a_dead_letter()
     }
     story.say(
         1,
-        Word::Hung {
+        WorkerResult::Hung {
             error: "it hung".into(),
         },
     );
@@ -88,7 +88,7 @@ fn max_attempts_also_limits_crashes_and_the_letter_names_the_last_error() {
     story.until_ready(0);
     story.say(
         1,
-        Word::Failed {
+        WorkerResult::Failed {
             error: "ValueError: no\nTraceback".into(),
         },
     );

@@ -30,7 +30,7 @@ fn proven(rules: u32) -> Pool {
 fn rejected() -> Outcome {
     (
         ms(100),
-        Word::Rejected {
+        WorkerResult::Rejected {
             error: "no JSON".into(),
         },
     )

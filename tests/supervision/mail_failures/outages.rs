@@ -45,7 +45,7 @@ fn harm(story: &mut Story, number: u64, how: Harm) {
         Harm::HangWithExit => story.report_hang(worker, number, "it hung"),
         Harm::CancelledHang => story.say(
             number,
-            Word::Hung {
+            WorkerResult::Hung {
                 error: "it hung".into(),
             },
         ),
@@ -380,7 +380,7 @@ fn stored_tracebacks_are_shortened_so_that_half_of_max_bytes_remains_for_message
         story.set(|wanted| wanted.mailbox.max_bytes = 200_000);
         story.send(80);
         for number in 1..=80 {
-            story.say(number, Word::Failed { error: error.clone() });
+            story.say(number, WorkerResult::Failed { error: error.clone() });
         }
         assert_eq!(story.row().bytes < 150_000, rules > 9);
         assert_eq!(story.attempts(80)[0].why == "OSError: refused", rules > 9);
@@ -407,7 +407,7 @@ pub fn story() -> Vec<(Stamp, Command)> {
     for _ in 0..7 {
         story.say(
             2,
-            Word::Failed {
+            WorkerResult::Failed {
                 error: "x".repeat(4_000),
             },
         );

@@ -25,24 +25,24 @@ fn numbers(world: &World, index: u32) -> Vec<u64> {
 }
 
 /// A worker reports this about one of its messages, and a second passes.
-fn say(world: &mut World, index: u32, number: u64, word: Word) {
+fn say(world: &mut World, index: u32, number: u64, word: WorkerResult) {
     let place = numbers(world, index).iter().position(|held| *held == number).unwrap();
     answer(world, index, &[holds(world, index)[place]], &word);
     world.advance(secs(1));
 }
 
-fn hung() -> Word {
-    Word::Hung {
+fn hung() -> WorkerResult {
+    WorkerResult::Hung {
         error: "it hung".into(),
     }
 }
 
-fn failed() -> Word {
-    Word::Failed { error: "no".into() }
+fn failed() -> WorkerResult {
+    WorkerResult::Failed { error: "no".into() }
 }
 
-fn done() -> Word {
-    Word::Done { reply: None }
+fn done() -> WorkerResult {
+    WorkerResult::Done { reply: None }
 }
 
 /// A worker crashes, and its node never starts it again.

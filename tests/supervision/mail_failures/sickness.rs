@@ -13,7 +13,7 @@ type Handling = fn(&mut Story, u64);
 
 const FAIL: Handling = |story, number| story.say(number, failed("down"));
 const CRASH: Handling = crash_on;
-const HANG: Handling = |story, number| story.say(number, Word::Hung { error: "hung".into() });
+const HANG: Handling = |story, number| story.say(number, WorkerResult::Hung { error: "hung".into() });
 const POSTPONE: Handling = |story, number| story.say(number, retry_after(secs(1)).1);
 const REJECT: Handling = |story, number| story.say(number, rejected());
 

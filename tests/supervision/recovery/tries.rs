@@ -1,6 +1,6 @@
 //! Tests the pauses, the budgets and the end of a try, in editions 3 and 4.
 
-use pando_protocol::mail::Word;
+use pando_protocol::mail::WorkerResult;
 use pando_rules_harness::rules::stored::stored;
 
 use super::*;
@@ -323,7 +323,7 @@ fn a_worker_returns_to_its_node_if_no_sibling_is_healthy_elsewhere_or_no_other_n
 fn fail_held_messages(world: &mut World) {
     let hands = holds(world, 0);
     if !hands.is_empty() {
-        answer(world, 0, &hands, &Word::Failed { error: "no".into() });
+        answer(world, 0, &hands, &WorkerResult::Failed { error: "no".into() });
     }
 }
 

@@ -41,9 +41,9 @@ fn a_cancelled_running_message_blocks_its_key_until_its_delivery_ends_and_is_the
         |queue, hand| queue.settle(hand, done_with_effects()),
         |queue, hand| queue.settle(hand, failed("cancelled")),
         |queue, hand| queue.settle(hand, rejected()),
-        |queue, hand| queue.settle(hand, Word::Hung { error: "hung".into() }),
-        |queue, hand| queue.settle(hand, Word::Returned),
-        |queue, hand| queue.settle(hand, Word::Untouched),
+        |queue, hand| queue.settle(hand, WorkerResult::Hung { error: "hung".into() }),
+        |queue, hand| queue.settle(hand, WorkerResult::Returned),
+        |queue, hand| queue.settle(hand, WorkerResult::Untouched),
         |queue, hand| queue.crash(vec![hand]),
         |queue, _| queue.lose_node(),
     ];
@@ -52,7 +52,7 @@ fn a_cancelled_running_message_blocks_its_key_until_its_delivery_ends_and_is_the
         queue.send(&["a1", "a2"]);
         let hand = queue.hand("a1");
         assert_eq!(queue.cancel("a1"), Some(MessageStage::Running));
-        assert!(queue.hands()[0].is_probe(), "a node that lacks it never gets it");
+        assert!(queue.hands()[0].is_node_check(), "a node that lacks it never gets it");
         assert_eq!(queue.stage("a2"), Some(MessageStage::Waiting));
         end(&mut queue, hand);
         assert_eq!(queue.stage("a1"), Some(MessageStage::Cancelled));

@@ -35,7 +35,7 @@ fn each_cause_of_a_dead_letter_gives_one_notice() {
     queue.send(&["n1"]);
     queue.lose_node();
     queue.advance(100 * SECOND);
-    queue.say("n1", Word::Untouched);
+    queue.say("n1", WorkerResult::Untouched);
     queue.lose_node();
     queue.advance(100 * SECOND);
     queue.send(&["a1"]);

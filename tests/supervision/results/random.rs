@@ -80,14 +80,14 @@ fn act(queue: &mut Queue, promises: &mut Promises, rng: &mut SeededRng) {
             // A cancelled delivery has lost its id. Its worker may still report anything.
             let is_cancelled = hand.id.starts_with('#');
             let word = match rng.below(8) {
-                _ if hand.is_probe() && !is_cancelled => Word::Untouched,
-                0 => Word::Untouched,
+                _ if hand.is_node_check() && !is_cancelled => WorkerResult::Untouched,
+                0 => WorkerResult::Untouched,
                 1 => rejected(),
                 2 => failed("again"),
-                3 => Word::Hung { error: "hung".into() },
-                _ => Word::DoneWith(Box::new(effects)),
+                3 => WorkerResult::Hung { error: "hung".into() },
+                _ => WorkerResult::DoneWith(Box::new(effects)),
             };
-            if matches!(word, Word::DoneWith(_)) && !is_cancelled {
+            if matches!(word, WorkerResult::DoneWith(_)) && !is_cancelled {
                 assert_eq!(promises.ended.insert(hand.id.clone(), MessageStage::Done), None);
                 promises.states.insert(hand.id[..1].into(), hand.id.clone());
             }

@@ -85,9 +85,9 @@ impl Sequence {
             0..45 => self.send(),
             45..75 if let Some(hand) = self.rng.pick(&hands) => {
                 let word = match self.rng.below(8) {
-                    _ if hand.is_probe() => Word::Untouched,
-                    0 | 1 => Word::Untouched,
-                    2 => Word::Returned,
+                    _ if hand.is_node_check() => WorkerResult::Untouched,
+                    0 | 1 => WorkerResult::Untouched,
+                    2 => WorkerResult::Returned,
                     3 => rejected(),
                     4 => failed("again"),
                     _ => done(""),
@@ -162,11 +162,11 @@ impl Sequence {
     }
 
     /// No node holds the earlier message of a drop. So a run that ends after a send has also begun after it.
-    fn settle(&mut self, id: &str, hand: u64, word: Word) {
-        if word != Word::Untouched {
+    fn settle(&mut self, id: &str, hand: u64, word: WorkerResult) {
+        if word != WorkerResult::Untouched {
             self.note(id, Delivered::Surely);
         }
-        if !matches!(word, Word::Untouched | Word::Returned) {
+        if !matches!(word, WorkerResult::Untouched | WorkerResult::Returned) {
             self.owed.remove(id);
         }
         self.queue.settle(hand, word);
@@ -194,7 +194,7 @@ impl Sequence {
         self.queue.change(Change::Resume(path(JOBS)));
         for _ in 0..1_000 {
             match self.queue.hands().first() {
-                Some(hand) if hand.is_probe() => self.settle(&hand.id, hand.number, Word::Untouched),
+                Some(hand) if hand.is_node_check() => self.settle(&hand.id, hand.number, WorkerResult::Untouched),
                 Some(hand) => self.settle(&hand.id, hand.number, done("")),
                 None if self.queue.mailbox().count() == 0 => break,
                 None if self.queue.mailbox().dead.is_empty() => self.queue.advance(10 * SECOND),

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use pando_protocol::cause::{Cause, CauseClass};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
-use pando_protocol::mail::{DeadLetterRow, DeathKind, Hand, Headers, NewMessage, Payload, Settlement, Word};
+use pando_protocol::mail::{
+    DeadLetterRow, DeathKind, DeliveredMessage, Headers, NewMessage, Payload, Settlement, WorkerResult,
+};
 use pando_protocol::message::{Answer, Call, Change, Difference, DifferenceKind, Found, Item, Reply};
 use pando_protocol::rejection::Rejection;
-use pando_protocol::session::{Desired, Ending, LeaderWord, Observation, RunnerWord, SessionRequest, Wanted};
+use pando_protocol::session::{Desired, Ending, LeaderMessage, Observation, RunnerMessage, SessionRequest, Wanted};
 use pando_protocol::spec::{
     Command as Program, ExitAction, ExitMatch, ExitRule, Place, ProcessSpec, Shutdown, SpecMistake, TreeSpec, Work,
 };
@@ -54,12 +56,12 @@ impl Elements {
         Call::Write(write(Change::Apply(self.members())))
     }
 
-    pub fn bare_runs(self) -> LeaderWord {
+    pub fn bare_runs(self) -> LeaderMessage {
         self.runs(bare())
     }
 
     /// Each with one of everything that takes a leaf of a tree on the heap.
-    pub fn rich_runs(self) -> LeaderWord {
+    pub fn rich_runs(self) -> LeaderMessage {
         self.runs(ProcessSpec {
             env: BTreeMap::from([(String::new(), String::new())]),
             normal_exit: BTreeSet::from([1]),
@@ -75,7 +77,7 @@ impl Elements {
         })
     }
 
-    fn runs(self, spec: ProcessSpec) -> LeaderWord {
+    fn runs(self, spec: ProcessSpec) -> LeaderMessage {
         let wanted = Wanted {
             path: shortest_path(),
             incarnation: Incarnation(0),
@@ -83,7 +85,7 @@ impl Elements {
             delay: Duration::ZERO,
             spec: Arc::new(spec),
         };
-        LeaderWord::Desired(Desired {
+        LeaderMessage::Desired(Desired {
             session: SessionId(0),
             index: 0,
             run: vec![wanted; self.0],
@@ -91,7 +93,7 @@ impl Elements {
         })
     }
 
-    pub fn endings(self) -> LeaderWord {
+    pub fn endings(self) -> LeaderMessage {
         let end = vec![
             Ending {
                 path: shortest_path(),
@@ -100,7 +102,7 @@ impl Elements {
             };
             self.0
         ];
-        LeaderWord::Desired(Desired {
+        LeaderMessage::Desired(Desired {
             session: SessionId(0),
             index: 0,
             run: vec![],
@@ -108,15 +110,15 @@ impl Elements {
         })
     }
 
-    pub fn labels(self) -> RunnerWord {
-        RunnerWord::Ask(SessionRequest {
+    pub fn labels(self) -> RunnerMessage {
+        RunnerMessage::Ask(SessionRequest {
             labels: vec!["a=".parse().unwrap(); self.0],
             ..session_request()
         })
     }
 
-    pub fn sessions(self) -> RunnerWord {
-        RunnerWord::Ask(SessionRequest {
+    pub fn sessions(self) -> RunnerMessage {
+        RunnerMessage::Ask(SessionRequest {
             proven_over: vec![SessionId(0); self.0],
             ..session_request()
         })
@@ -193,8 +195,8 @@ impl Elements {
         })
     }
 
-    pub fn hands(self) -> LeaderWord {
-        let hand = Hand {
+    pub fn hands(self) -> LeaderMessage {
+        let hand = DeliveredMessage {
             number: 1,
             worker: shortest_path(),
             incarnation: Incarnation(0),
@@ -205,21 +207,21 @@ impl Elements {
             headers: Headers::new(),
             payload: Payload::default(),
         };
-        LeaderWord::Hands {
+        LeaderMessage::Deliveries {
             session: SessionId(0),
             hands: vec![hand; self.0],
         }
     }
 
-    pub fn settlements(self) -> RunnerWord {
+    pub fn settlements(self) -> RunnerMessage {
         let settled = Observation::Settled(vec![
             Settlement {
                 hand: 1,
-                word: Word::Returned
+                word: WorkerResult::Returned
             };
             self.0
         ]);
-        RunnerWord::Observe {
+        RunnerMessage::Observe {
             session: SessionId(0),
             number: 0,
             observation: settled,

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use pando_protocol::golden::Golden;
 use pando_protocol::keyed::{Effects, FollowUp, KeyRow, KeySummary, Sending, StateChange};
-use pando_protocol::mail::{DeathKind, NewMessage, Word};
+use pando_protocol::mail::{DeathKind, NewMessage, WorkerResult};
 use pando_protocol::message::{Change, Found, Query};
 use pando_protocol::schedule::SendTime;
-use pando_protocol::session::LeaderWord;
+use pando_protocol::session::LeaderMessage;
 use pando_supervision::mail::{Chore, Content, MessageLabel, State};
 use pando_supervision::parts::Part;
 use pando_supervision::state::event_facts::EventFacts;
@@ -60,13 +60,13 @@ pub fn compare(golden: &mut Golden) {
     let done = |reply, state| {
         let mut effects = Effects::default();
         (effects.reply, effects.state, effects.follow_ups) = (reply, state, vec![follow_up.clone()]);
-        Word::DoneWith(Box::new(effects))
+        WorkerResult::DoneWith(Box::new(effects))
     };
     let words = [
         done(None, StateChange::Keep),
         done(Some("reply".into()), StateChange::Replace("state".into())),
         done(None, StateChange::Delete),
-        Word::RetryAfter {
+        WorkerResult::RetryAfter {
             error: "text".into(),
             after: time,
         },
@@ -81,7 +81,7 @@ pub fn compare(golden: &mut Golden) {
             State::Behind(300),
             Chore::DeleteStates,
             DeathKind::Expired,
-            LeaderWord::Rules(7),
+            LeaderMessage::Rules(7),
         )],
     );
     let label = MessageLabel {

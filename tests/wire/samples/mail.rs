@@ -5,8 +5,8 @@ use std::time::Duration;
 use pando_protocol::cause::CauseClass;
 use pando_protocol::ids::Incarnation;
 use pando_protocol::mail::{
-    AttemptEnd, AttemptRow, DeadLetterRow, DeathKind, Hand, Headers, Known, Leftover, Letters, MailboxRow, MessageRow,
-    MessageState, NewMessage, Sent, Settlement, Word, WorkerRow,
+    AttemptEnd, AttemptRow, DeadLetterRow, DeathKind, DeliveredMessage, Headers, Known, Leftover, Letters, MailboxRow,
+    MessageRow, MessageState, NewMessage, Sent, Settlement, WorkerResult, WorkerRow,
 };
 use pando_protocol::message::{Asked, Change, Found, MailChanged, Query};
 
@@ -158,8 +158,8 @@ pub fn mail_changed() -> Vec<MailChanged> {
     ]
 }
 
-pub fn hand() -> Hand {
-    Hand {
+pub fn hand() -> DeliveredMessage {
+    DeliveredMessage {
         number: 300,
         worker: path(),
         incarnation: Incarnation(5),
@@ -174,17 +174,17 @@ pub fn hand() -> Hand {
 
 pub fn settlements() -> Vec<Settlement> {
     let words = [
-        Word::Done { reply: None },
-        Word::Done {
+        WorkerResult::Done { reply: None },
+        WorkerResult::Done {
             reply: Some("done".into()),
         },
-        Word::Failed {
+        WorkerResult::Failed {
             error: "KeyError".into(),
         },
-        Word::Rejected {
+        WorkerResult::Rejected {
             error: "no such item".into(),
         },
-        Word::Returned,
+        WorkerResult::Returned,
     ];
     (300..)
         .zip(words)

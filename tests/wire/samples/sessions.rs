@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use pando_protocol::cause::{Exit, ExitHow, OutOfMemory};
 use pando_protocol::ids::{Incarnation, SessionId};
-use pando_protocol::mail::{Readiness, Settlement, Word};
+use pando_protocol::mail::{Readiness, Settlement, WorkerResult};
 use pando_protocol::service::{RouteNode, RoutingTable, ServiceRoute, ServiceRoutes, ServiceTerms};
 use pando_protocol::session::{
-    Desired, DesiredChanges, Ending, LeaderWord, Member, Members, NodeRole, Obituary, Observation, RunnerWord,
+    Desired, DesiredChanges, Ending, LeaderMessage, Member, Members, NodeRole, Obituary, Observation, RunnerMessage,
     SessionRequest, Wanted,
 };
 use pando_protocol::spec::{Shutdown, Signal};
@@ -17,36 +17,36 @@ use super::mail::{hand, settlements};
 use super::specs::processes;
 use super::{node, path};
 
-pub fn runner_words() -> Vec<RunnerWord> {
+pub fn runner_words() -> Vec<RunnerMessage> {
     let mut words = vec![
-        RunnerWord::Ask(session_request()),
-        RunnerWord::Beat {
+        RunnerMessage::Ask(session_request()),
+        RunnerMessage::Beat {
             session: SessionId(3),
             number: 400,
             answered: 399,
             answered_age: Duration::from_millis(200),
         },
     ];
-    words.extend(observations().into_iter().map(|observation| RunnerWord::Observe {
+    words.extend(observations().into_iter().map(|observation| RunnerMessage::Observe {
         session: SessionId(3),
         number: 1,
         observation,
     }));
-    words.push(RunnerWord::Holds {
+    words.push(RunnerMessage::Holds {
         session: SessionId(3),
         hand: 300,
         window: None,
     });
-    words.push(RunnerWord::Build(pando_protocol::session::Build {
+    words.push(RunnerMessage::Build(pando_protocol::session::Build {
         name: "0.1.0+3fa9c2d1".into(),
         enforces: None,
         rules: 4,
     }));
     let untouched = Observation::Settled(vec![Settlement {
         hand: 300,
-        word: Word::Untouched,
+        word: WorkerResult::Untouched,
     }]);
-    words.push(RunnerWord::Observe {
+    words.push(RunnerMessage::Observe {
         session: SessionId(3),
         number: 1,
         observation: untouched,
@@ -54,7 +54,7 @@ pub fn runner_words() -> Vec<RunnerWord> {
     words
 }
 
-pub fn leader_words() -> Vec<LeaderWord> {
+pub fn leader_words() -> Vec<LeaderMessage> {
     let wanted = |spec| Wanted {
         path: path(),
         incarnation: Incarnation(5),
@@ -80,25 +80,25 @@ pub fn leader_words() -> Vec<LeaderWord> {
     (terms.needs_client_address, terms.stop_time) = (true, Duration::from_secs(10));
     table.terms.insert(80, terms);
     vec![
-        LeaderWord::Routing(Arc::new(table)),
-        LeaderWord::Granted {
+        LeaderMessage::Routing(Arc::new(table)),
+        LeaderMessage::Granted {
             nonce: u64::MAX,
             session: SessionId(3),
         },
-        LeaderWord::Refused {
+        LeaderMessage::Refused {
             nonce: 1,
             why: "another cluster".into(),
         },
-        LeaderWord::Answer {
+        LeaderMessage::Answer {
             session: SessionId(3),
             number: 400,
         },
-        LeaderWord::Over { session: SessionId(3) },
-        LeaderWord::Applied {
+        LeaderMessage::Over { session: SessionId(3) },
+        LeaderMessage::Applied {
             session: SessionId(3),
             through: 8,
         },
-        LeaderWord::Members(Members {
+        LeaderMessage::Members(Members {
             index: 300,
             members: vec![Member {
                 name: node(),
@@ -107,13 +107,13 @@ pub fn leader_words() -> Vec<LeaderWord> {
                 votes: true,
             }],
         }),
-        LeaderWord::Desired(Desired {
+        LeaderMessage::Desired(Desired {
             session: SessionId(3),
             index: 10,
             run,
             end,
         }),
-        LeaderWord::Routes(Arc::new(ServiceRoutes {
+        LeaderMessage::Routes(Arc::new(ServiceRoutes {
             index: 10,
             services: vec![route("127.0.0.1:80"), route("[::1]:81")],
             nodes: vec![RouteNode {
@@ -122,17 +122,17 @@ pub fn leader_words() -> Vec<LeaderWord> {
                 losses: 2,
             }],
         })),
-        LeaderWord::Hands {
+        LeaderMessage::Deliveries {
             session: SessionId(3),
             hands: vec![hand()],
         },
-        LeaderWord::Part(Desired {
+        LeaderMessage::Part(Desired {
             session: SessionId(3),
             index: 10,
             run: vec![],
             end: vec![],
         }),
-        LeaderWord::Changes(DesiredChanges {
+        LeaderMessage::Changes(DesiredChanges {
             since: 10,
             changed: Desired {
                 session: SessionId(3),
@@ -142,7 +142,7 @@ pub fn leader_words() -> Vec<LeaderWord> {
             },
             gone: vec![Incarnation(300)],
         }),
-        LeaderWord::Part(Desired {
+        LeaderMessage::Part(Desired {
             session: SessionId(3),
             index: 10,
             run: vec![],

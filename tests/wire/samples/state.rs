@@ -56,7 +56,7 @@ pub fn parts() -> Vec<Part> {
         parts.push(Part::Node(name.clone(), Arc::new(node)));
         parts.push(Part::Assigned(name.clone(), session, path(10)));
         parts.push(Part::Reserved(name.clone(), session, path(11)));
-        parts.push(Part::Hand(name, session, 300, held()));
+        parts.push(Part::Delivery(name, session, 300, held()));
     }
     parts.push(Part::Pending(8, path(10)));
     parts.push(Part::Timer(Duration::from_millis(1_234), path(11)));

@@ -3,7 +3,7 @@
 
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::ids::{NodeName, Path, TreeName};
-use pando_protocol::mail::{Letters, Word};
+use pando_protocol::mail::{Letters, WorkerResult};
 use pando_protocol::operation::Operation;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::MAX_MEMBERS;
@@ -65,8 +65,8 @@ fn effort(cluster: &Cluster, command: &Command) -> u64 {
             observation: Observation::Settled(all),
             ..
         } => {
-            let follow_ups = |word: &Word| {
-                if let Word::DoneWith(effects) = word {
+            let follow_ups = |word: &WorkerResult| {
+                if let WorkerResult::DoneWith(effects) = word {
                     effects.follow_ups.len()
                 } else {
                     0

@@ -445,7 +445,7 @@ fn answer(reply: oneshot::Sender<Result<Outcome, NotProposed>>, outcome: Result<
 #[cfg(test)]
 mod tests {
     use pando_protocol::ids::ClientId;
-    use pando_protocol::mail::{Letters, NewMessage, Settlement, Word};
+    use pando_protocol::mail::{Letters, NewMessage, Settlement, WorkerResult};
     use pando_protocol::message::{Change, Write};
     use pando_protocol::session::Observation;
 
@@ -456,7 +456,7 @@ mod tests {
         Proposal::new(Command::Tick, epoch)
     }
 
-    fn settlement_command(words: Vec<Word>) -> Command {
+    fn settlement_command(words: Vec<WorkerResult>) -> Command {
         let settlements = words
             .into_iter()
             .map(|word| Settlement { hand: u64::MAX, word })
@@ -488,7 +488,7 @@ mod tests {
     #[test]
     fn a_command_that_an_older_voter_cannot_read_is_refused_until_the_rules_are_raised() {
         let (mut settled, mut refused) = proposal(None);
-        settled.command = settlement_command(vec![Word::Returned]);
+        settled.command = settlement_command(vec![WorkerResult::Returned]);
         let mut waiting = vec![settled, proposal(None).0];
         refuse_unreadable(2, &mut waiting);
         assert_eq!(waiting.len(), 2);
@@ -553,7 +553,7 @@ mod tests {
         // Workers' results (settlements) are accepted although the byte budget for messages is full, because they have
         // their own. They stay in order with the ordinary commands.
         let (mut settled, _settled) = proposal(None);
-        settled.command = settlement_command(vec![Word::Returned]);
+        settled.command = settlement_command(vec![WorkerResult::Returned]);
         settled.permit = lane.reserve_for_settlements(3 << 20).await;
         let settlement = settled.command.clone();
         let more = tokio::time::timeout(Duration::from_millis(50), lane.reserve_for_settlements(1)).await;

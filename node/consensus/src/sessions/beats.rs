@@ -3,7 +3,7 @@
 
 use pando_protocol::added::OLDEST_LIVE_RULES;
 use pando_protocol::ids::NodeName;
-use pando_protocol::session::{LeaderWord, RunnerWord};
+use pando_protocol::session::{LeaderMessage, RunnerMessage};
 use tokio::sync::mpsc;
 
 use super::lease_task::LeaseTaskHandle;
@@ -13,8 +13,8 @@ use crate::control::Control;
 /// answer, so one slow renewal does not hold up later ones.
 pub async fn serve(
     node: NodeName,
-    mut messages: mpsc::Receiver<RunnerWord>,
-    outgoing: mpsc::Sender<LeaderWord>,
+    mut messages: mpsc::Receiver<RunnerMessage>,
+    outgoing: mpsc::Sender<LeaderMessage>,
     control: Control,
     lease_task: LeaseTaskHandle,
 ) {
@@ -27,12 +27,12 @@ pub async fn serve(
 /// The lease of a node that is too old is not renewed, so its children move to other nodes.
 pub fn forward_beat(
     node: &NodeName,
-    message: RunnerWord,
-    outgoing: mpsc::Sender<LeaderWord>,
+    message: RunnerMessage,
+    outgoing: mpsc::Sender<LeaderMessage>,
     control: &Control,
     lease_task: &LeaseTaskHandle,
 ) {
-    if let RunnerWord::Beat {
+    if let RunnerMessage::Beat {
         session,
         number,
         answered: _,

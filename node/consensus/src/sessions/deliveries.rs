@@ -9,7 +9,7 @@ use std::time::Duration;
 use pando_protocol::added::OLDEST_LIVE_RULES;
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::keyed::MAX_STATE;
-use pando_protocol::session::{LeaderWord, RunnerWord};
+use pando_protocol::session::{LeaderMessage, RunnerMessage};
 use pando_supervision::cluster::{Cluster, Session};
 use pando_supervision::mail::{cancelled_deliveries, deliveries};
 use tokio::sync::mpsc;
@@ -26,8 +26,8 @@ const RECOUNT: Duration = Duration::from_millis(10);
 /// Sends `node` the mailbox messages for its workers, until one of the channels closes or Raft stops.
 pub async fn serve(
     node: NodeName,
-    mut messages: mpsc::Receiver<RunnerWord>,
-    outgoing: mpsc::Sender<LeaderWord>,
+    mut messages: mpsc::Receiver<RunnerMessage>,
+    outgoing: mpsc::Sender<LeaderMessage>,
     control: Control,
 ) {
     let mut changes = control.node_changes.subscribe(&node);
@@ -87,8 +87,8 @@ struct DeliveryFeed {
 }
 
 impl DeliveryFeed {
-    fn handle_message(&mut self, message: &RunnerWord) {
-        let &RunnerWord::Holds { session, hand, window } = message else {
+    fn handle_message(&mut self, message: &RunnerMessage) {
+        let &RunnerMessage::Holds { session, hand, window } = message else {
             return;
         };
         if self.control.builds.is_older(&self.node, OLDEST_LIVE_RULES) {
@@ -103,7 +103,7 @@ impl DeliveryFeed {
     }
 
     /// Names the cancelled deliveries that the node has, if there may be new ones. A full window does not delay this.
-    fn cancellations(&mut self) -> Option<LeaderWord> {
+    fn cancellations(&mut self) -> Option<LeaderMessage> {
         let (session, newest) = self.sent?;
         self.control.leader_epoch()?;
         let cluster = {
@@ -120,13 +120,13 @@ impl DeliveryFeed {
             published.cluster.clone()
         };
         let hands = cancelled_deliveries(&cluster, &self.node, session, newest);
-        (!hands.is_empty()).then_some(LeaderWord::Cancel { session, hands })
+        (!hands.is_empty()).then_some(LeaderMessage::Cancel { session, hands })
     }
 
     /// Returns the next batch of deliveries for the node. If the node must first learn the cluster's version of the
     /// rules, it returns that message instead. Returns `None` if nothing waits, if the node can hold no more, or if
     /// this voter does not lead.
-    fn next(&mut self) -> Option<LeaderWord> {
+    fn next(&mut self) -> Option<LeaderMessage> {
         let (session, newest) = self.sent.as_mut()?;
         self.control.leader_epoch()?;
         let cluster = {
@@ -139,7 +139,7 @@ impl DeliveryFeed {
         let rules = (*session, cluster.head.rules);
         if self.sent_rules != Some(rules) {
             self.sent_rules = Some(rules);
-            return Some(LeaderWord::Rules(cluster.head.rules));
+            return Some(LeaderMessage::Rules(cluster.head.rules));
         }
         self.unsettled = self.unsettled.min(cluster.head.mail_bytes);
         if self.unsettled >= self.window {
@@ -162,7 +162,7 @@ impl DeliveryFeed {
             Some(hand) => hand.number,
             None => cluster.session(&self.node, *session)?.last_delivery, // All are already settled.
         };
-        (!hands.is_empty()).then_some(LeaderWord::Hands {
+        (!hands.is_empty()).then_some(LeaderMessage::Deliveries {
             session: *session,
             hands,
         })

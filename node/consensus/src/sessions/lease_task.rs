@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use pando_protocol::ids::NodeName;
-use pando_protocol::session::{LeaderWord, Obituary, ObituaryReply};
+use pando_protocol::session::{LeaderMessage, Obituary, ObituaryReply};
 use pando_supervision::cluster::Node;
 use pando_supervision::command::EndProof;
 use pando_supervision::{Cluster, Command, Done};
@@ -60,7 +60,7 @@ struct ReceivedBeat {
     number: u64,
     answered_age: Duration,
     arrived: Instant,
-    answer: mpsc::Sender<LeaderWord>,
+    answer: mpsc::Sender<LeaderMessage>,
 }
 
 /// Whether a majority has confirmed this node's leadership, and the lease renewals (beats) that have waited for that
@@ -74,7 +74,7 @@ struct ProofResult {
 impl LeaseTaskHandle {
     /// Queues a lease renewal (beat) that has just arrived from a node. If the lease task answers it, the answer goes
     /// to `answer`.
-    pub fn beat(&self, key: Key, number: u64, answered_age: Duration, answer: mpsc::Sender<LeaderWord>) {
+    pub fn beat(&self, key: Key, number: u64, answered_age: Duration, answer: mpsc::Sender<LeaderMessage>) {
         let arrived = Instant::now();
         _ = self.messages.try_send(LeaseRequest::Beat(ReceivedBeat {
             key,
@@ -360,7 +360,7 @@ impl LeaseTask {
             // `try_send` drops the answer if the queue to the node is full. The node soon asks to renew its lease
             // again.
             let Some(stored) = nodes.get(node).and_then(|node| node.sessions.get(session)) else {
-                _ = answer.try_send(LeaderWord::Over { session: *session });
+                _ = answer.try_send(LeaderMessage::Over { session: *session });
                 continue;
             };
             if stored.silent {
@@ -370,7 +370,7 @@ impl LeaseTask {
             leases.follow(Instant::now(), key.clone(), stored.lease);
             if leases.may_answer(&key, answered_age) {
                 leases.answered(&key, arrived);
-                _ = answer.try_send(LeaderWord::Answer {
+                _ = answer.try_send(LeaderMessage::Answer {
                     session: *session,
                     number,
                 });

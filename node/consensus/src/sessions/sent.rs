@@ -7,7 +7,7 @@ use std::time::Duration;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use pando_protocol::ids::{Incarnation, NodeName, Path, SessionId};
-use pando_protocol::session::{DesiredChanges, LeaderWord};
+use pando_protocol::session::{DesiredChanges, LeaderMessage};
 use pando_supervision::Cluster;
 use pando_supervision::cluster::{Member, Run, Session};
 use pando_supervision::desired::{Assignment, assignment, gather};
@@ -45,7 +45,7 @@ impl SentAssignments {
 
     /// Returns the message that tells the node which children to run according to `cluster`, or `None` if the node is
     /// up to date. The message is recorded as sent, so it must not be discarded.
-    pub fn next(&mut self, node: &NodeName, cluster: &Cluster, index: u64) -> Option<LeaderWord> {
+    pub fn next(&mut self, node: &NodeName, cluster: &Cluster, index: u64) -> Option<LeaderMessage> {
         let id = self.under.0;
         let before = std::mem::replace(&mut self.members, cluster.members.clone());
         let session = cluster.session(node, id)?;
@@ -84,19 +84,19 @@ impl SentAssignments {
         }
         let changed = gather(id, index, changed);
         Some(match since {
-            Some(since) => LeaderWord::Changes(DesiredChanges { since, changed, gone }),
-            None => LeaderWord::Desired(changed),
+            Some(since) => LeaderMessage::Changes(DesiredChanges { since, changed, gone }),
+            None => LeaderMessage::Desired(changed),
         })
     }
 
     /// Returns the list of finishing runs if it has changed. It must be sent before the result of [`Self::next`].
-    pub fn next_finishing(&mut self) -> Option<LeaderWord> {
+    pub fn next_finishing(&mut self) -> Option<LeaderMessage> {
         let (_, index) = self.last?;
         if self.has_sent_finishing {
             return None;
         }
         self.has_sent_finishing = true;
-        Some(LeaderWord::Finishing {
+        Some(LeaderMessage::Finishing {
             session: self.under.0,
             index,
             runs: self.finishing.clone(),

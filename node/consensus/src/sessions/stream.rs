@@ -25,7 +25,7 @@ use pando_protocol::ids::{Incarnation, NodeName, SessionId};
 use pando_protocol::mail::Settlement;
 use pando_protocol::message::Channel;
 use pando_protocol::rejection::Rejection;
-use pando_protocol::session::{LeaderWord, Observation, RunnerWord, SessionRequest};
+use pando_protocol::session::{LeaderMessage, Observation, RunnerMessage, SessionRequest};
 use pando_protocol::spec::Enforcement;
 use pando_supervision::{Command, Done, Outcome};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
@@ -83,9 +83,9 @@ pub async fn serve(stream: IncomingStream, control: Control, lease_task: LeaseTa
     }
 }
 
-async fn read(mut reader: FrameReader, incoming: mpsc::Sender<RunnerWord>) -> String {
+async fn read(mut reader: FrameReader, incoming: mpsc::Sender<RunnerMessage>) -> String {
     loop {
-        match reader.next::<RunnerWord>().await {
+        match reader.next::<RunnerMessage>().await {
             Ok(Some(message)) => _ = incoming.send(message).await,
             Ok(None) => return "it was closed".into(),
             Err(error) => return error.to_string(),
@@ -95,7 +95,7 @@ async fn read(mut reader: FrameReader, incoming: mpsc::Sender<RunnerWord>) -> St
 
 /// Writes the leader's messages to a node in order, and sends those that are waiting in one write. A list of children
 /// to run that exceeds a frame is split into several messages. Returns the reason why writing has ended.
-pub async fn write(mut writer: FrameWriter, mut to_write: mpsc::Receiver<LeaderWord>) -> String {
+pub async fn write(mut writer: FrameWriter, mut to_write: mpsc::Receiver<LeaderMessage>) -> String {
     let mut waiting = VecDeque::new();
     let mut frames = Vec::new();
     loop {
@@ -125,7 +125,7 @@ pub async fn write(mut writer: FrameWriter, mut to_write: mpsc::Receiver<LeaderW
         // encoding it only to find that it must be split would waste memory.
         let is_desired = matches!(
             message,
-            LeaderWord::Desired(_) | LeaderWord::Part(_) | LeaderWord::Changes(_)
+            LeaderMessage::Desired(_) | LeaderMessage::Part(_) | LeaderMessage::Changes(_)
         );
         let is_too_large = is_desired && codec::encoded_length(&message).is_ok_and(|length| length > FRAME_LIMIT);
         match if is_too_large {
@@ -149,8 +149,8 @@ pub async fn write(mut writer: FrameWriter, mut to_write: mpsc::Receiver<LeaderW
 /// channel closes or Raft stops.
 pub async fn serve_session(
     node: NodeName,
-    messages: mpsc::Receiver<RunnerWord>,
-    outgoing: mpsc::Sender<LeaderWord>,
+    messages: mpsc::Receiver<RunnerMessage>,
+    outgoing: mpsc::Sender<LeaderMessage>,
     control: Control,
     lease_task: LeaseTaskHandle,
 ) {
@@ -184,7 +184,7 @@ struct SessionStream {
     node: NodeName,
     control: Control,
     lease_task: LeaseTaskHandle,
-    outgoing: mpsc::Sender<LeaderWord>,
+    outgoing: mpsc::Sender<LeaderMessage>,
     /// The session that this stream is for, once it is known.
     session: Option<SessionId>,
     /// The children that the node was last told to run.
@@ -274,12 +274,12 @@ enum ProposedMessage {
 }
 
 impl SessionStream {
-    async fn run(mut self, mut messages: mpsc::Receiver<RunnerWord>) {
+    async fn run(mut self, mut messages: mpsc::Receiver<RunnerMessage>) {
         let mut changes = self.control.node_changes.subscribe(&self.node);
         let mut leadership = self.control.leadership.clone();
         loop {
             let sends_routes = self.sends_routes();
-            let answers: [Option<LeaderWord>; 2] = tokio::select! {
+            let answers: [Option<LeaderMessage>; 2] = tokio::select! {
                 biased;
                 outcome = next_outcome(&mut self.under_way) => self.handle_outcome(outcome).await,
                 permit = next_permit(&mut self.held) => {
@@ -330,34 +330,34 @@ impl SessionStream {
 
     /// Handles one message from the node, and returns the immediate answer, if any. If this voter does not lead, it
     /// proposes nothing, and the node repeats its message to the leader.
-    async fn handle_message(&mut self, message: RunnerWord) -> Option<LeaderWord> {
+    async fn handle_message(&mut self, message: RunnerMessage) -> Option<LeaderMessage> {
         let led = self.control.leader_epoch();
         match message {
-            RunnerWord::Ask(request) if request.node != self.node => {
+            RunnerMessage::Ask(request) if request.node != self.node => {
                 let why = format!("the certificate is for {}, the request for {}", self.node, request.node);
-                return Some(LeaderWord::Refused {
+                return Some(LeaderMessage::Refused {
                     nonce: request.nonce,
                     why,
                 });
             }
-            RunnerWord::Ask(request) if self.rules < OLDEST_LIVE_RULES => {
+            RunnerMessage::Ask(request) if self.rules < OLDEST_LIVE_RULES => {
                 let why = format!(
                     "{} runs a release before 0.10, which is too old for this cluster: install the cluster's release \
                      on its machine, and restart it",
                     self.node
                 );
-                return led.map(|_| LeaderWord::Refused {
+                return led.map(|_| LeaderMessage::Refused {
                     nonce: request.nonce,
                     why,
                 });
             }
-            RunnerWord::Holds { .. } | RunnerWord::Observe { .. } if self.rules < OLDEST_LIVE_RULES => {}
-            RunnerWord::Ask(request) if led.is_some() => self.handle_session_request(request).await,
-            RunnerWord::Ask(_) => return self.name_other_voters(),
+            RunnerMessage::Holds { .. } | RunnerMessage::Observe { .. } if self.rules < OLDEST_LIVE_RULES => {}
+            RunnerMessage::Ask(request) if led.is_some() => self.handle_session_request(request).await,
+            RunnerMessage::Ask(_) => return self.name_other_voters(),
             // Remember the session even on a follower. If it becomes the leader, it can then tell the node at once
             // which children to run.
-            RunnerWord::Holds { session, .. } => self.session = Some(session),
-            RunnerWord::Observe {
+            RunnerMessage::Holds { session, .. } => self.session = Some(session),
+            RunnerMessage::Observe {
                 session,
                 number,
                 observation,
@@ -368,13 +368,13 @@ impl SessionStream {
                     self.propose_observation(session, number, observation).await;
                 }
             }
-            RunnerWord::Build(build) => {
+            RunnerMessage::Build(build) => {
                 self.rules = build.rules;
                 self.enforces.clone_from(&build.enforces);
                 self.control.builds.note(&self.node, build);
             }
             // Ignore lease renewals (beats) here, because they have a stream of their own.
-            RunnerWord::Beat { .. } => {}
+            RunnerMessage::Beat { .. } => {}
         }
         None
     }
@@ -454,7 +454,7 @@ impl SessionStream {
 
     /// Proposes the session that the node has requested, unless another process may hold a session under the same name.
     /// If that is still unclear, it does nothing, because the node soon repeats its request.
-    async fn grant(&mut self, permit: Option<GrantPermit>) -> Option<LeaderWord> {
+    async fn grant(&mut self, permit: Option<GrantPermit>) -> Option<LeaderMessage> {
         let PendingGrant {
             request,
             epoch,
@@ -494,7 +494,7 @@ impl SessionStream {
 
     /// Refuses the request of a second process. At first that may be the node itself, whose last beats were delayed. So
     /// it counts as a twin only once the other session has been renewed for a whole lease.
-    fn refuse_twin(&mut self, request: &SessionRequest, why: String) -> LeaderWord {
+    fn refuse_twin(&mut self, request: &SessionRequest, why: String) -> LeaderMessage {
         let lease = self.control.lease_in_use(self.lease_task.lease);
         let earlier = self.twin_refusals.filter(|(_, last)| last.elapsed() < lease);
         let first = earlier.map_or_else(Instant::now, |(first, _)| first);
@@ -504,8 +504,8 @@ impl SessionStream {
             self.control.twins.note(&self.node, &request.address, request.pid);
         }
         match is_certain {
-            true => LeaderWord::Twin { why },
-            false => LeaderWord::Refused {
+            true => LeaderMessage::Twin { why },
+            false => LeaderMessage::Refused {
                 nonce: request.nonce,
                 why,
             },
@@ -513,26 +513,26 @@ impl SessionStream {
     }
 
     /// The message with the cluster's version of the rules, if this leader has not sent it yet.
-    fn next_rules(&mut self) -> Option<LeaderWord> {
+    fn next_rules(&mut self) -> Option<LeaderMessage> {
         let epoch = self.control.leader_epoch()?;
         let rules = self.control.published.borrow().cluster.head.rules;
         if rules < OLDEST_LIVE_RULES {
             return None; // This leader is about to raise them.
         }
-        (self.sent_rules.replace((epoch, rules)) != self.sent_rules).then_some(LeaderWord::Rules(rules))
+        (self.sent_rules.replace((epoch, rules)) != self.sent_rules).then_some(LeaderMessage::Rules(rules))
     }
 
     /// The message with the lease for the size of the cluster, if that has changed. Followers send it too, because it
     /// also tells a node without a session how rarely to ask and dial.
-    fn next_lease(&mut self) -> Option<LeaderWord> {
+    fn next_lease(&mut self) -> Option<LeaderMessage> {
         let published = self.control.published.borrow();
         let index = published.applied?.index;
         let lease = published.cluster.head.grown_lease;
-        (self.sent_lease.replace(lease) != Some(lease)).then_some(LeaderWord::LeaseAdvice { index, lease })
+        (self.sent_lease.replace(lease) != Some(lease)).then_some(LeaderMessage::LeaseAdvice { index, lease })
     }
 
     /// The message for a grant.
-    fn announce_grant(&self, nonce: u64, session: SessionId) -> LeaderWord {
+    fn announce_grant(&self, nonce: u64, session: SessionId) -> LeaderMessage {
         let stored = self
             .control
             .published
@@ -541,14 +541,14 @@ impl SessionStream {
             .session(&self.node, session)
             .map(|session| session.lease);
         match stored.filter(|lease| !lease.is_zero()) {
-            Some(lease) => LeaderWord::GrantedFor { nonce, session, lease },
-            None => LeaderWord::Granted { nonce, session },
+            Some(lease) => LeaderMessage::GrantedFor { nonce, session, lease },
+            None => LeaderMessage::Granted { nonce, session },
         }
     }
 
     /// The message with the revoked certificates of nodes, if they have changed. Followers send it too, so that a node
     /// that starts during an outage learns them.
-    fn next_revoked(&mut self) -> Option<LeaderWord> {
+    fn next_revoked(&mut self) -> Option<LeaderMessage> {
         let published = self.control.published.borrow();
         let revoked = &published.cluster.head.revoked_nodes;
         if *revoked == self.sent_revoked {
@@ -556,7 +556,7 @@ impl SessionStream {
         }
         let index = published.applied?.index;
         self.sent_revoked = revoked.clone();
-        Some(LeaderWord::RevokedNodes {
+        Some(LeaderMessage::RevokedNodes {
             index,
             until: revoked.clone().into_iter().collect(),
         })
@@ -650,7 +650,7 @@ impl SessionStream {
     async fn handle_outcome(
         &mut self,
         (proposed, outcome): (ProposedMessage, Result<Outcome, NotProposed>),
-    ) -> [Option<LeaderWord>; 2] {
+    ) -> [Option<LeaderMessage>; 2] {
         let outcome = match (&proposed, outcome) {
             (_, Ok(outcome)) => outcome,
             (ProposedMessage::Observation { sequence, .. }, Err(_)) => {
@@ -668,7 +668,7 @@ impl SessionStream {
                 [Some(self.announce_grant(nonce, session)), self.next_desired_state()]
             }
             (ProposedMessage::Session { nonce, .. }, Err(why)) => [
-                Some(LeaderWord::Refused {
+                Some(LeaderMessage::Refused {
                     nonce,
                     why: why.to_string(),
                 }),
@@ -678,17 +678,17 @@ impl SessionStream {
             // confirmation of an exit, for example, it then already knows about the restart.
             (ProposedMessage::Observation { session, .. }, Ok(Done::Observed(through))) => [
                 self.next_desired_state(),
-                Some(LeaderWord::Applied { session, through }),
+                Some(LeaderMessage::Applied { session, through }),
             ],
             (ProposedMessage::Observation { session, .. }, Err(Rejection::SessionOver(_))) => {
-                [Some(LeaderWord::Over { session }), None]
+                [Some(LeaderMessage::Over { session }), None]
             }
             // The state machine has refused this report because an earlier one of the node is missing. Forget which
             // reports were proposed, so that they are not skipped as duplicates when the node repeats them in order.
             (ProposedMessage::Observation { session, sequence, .. }, Err(Rejection::OutOfOrder { got, expected })) => {
                 self.failed(sequence);
                 [
-                    Some(LeaderWord::Lacks {
+                    Some(LeaderMessage::Lacks {
                         session,
                         refused: got,
                         expected,
@@ -742,7 +742,7 @@ impl SessionStream {
 
     /// The message that tells the node which children to run, or `None` if nothing has changed since this leader last
     /// sent it.
-    fn next_desired_state(&mut self) -> Option<LeaderWord> {
+    fn next_desired_state(&mut self) -> Option<LeaderMessage> {
         let session = self.session?;
         // Read the leadership first, and borrow the state only afterwards. Holding the read locks of both watch
         // channels at once can deadlock if a writer waits for each.
@@ -769,35 +769,35 @@ impl SessionStream {
     }
 
     /// The message with the services' routing table, if the table has changed and this node's time to get it has come.
-    fn next_routes(&mut self) -> Option<LeaderWord> {
+    fn next_routes(&mut self) -> Option<LeaderMessage> {
         if !self.sends_routes() {
             return None;
         }
-        self.routes.take().map(LeaderWord::Routing)
+        self.routes.take().map(LeaderMessage::Routing)
     }
 
     /// The message with the members of the Raft group, if they have changed since this leader last sent them. A node
     /// gets it even before it has a session, because the voters in its configuration may be outdated.
-    fn next_members(&mut self) -> Option<LeaderWord> {
+    fn next_members(&mut self) -> Option<LeaderMessage> {
         let epoch = self.control.leader_epoch()?;
         let stored = self.control.published.borrow().membership.clone();
         let now = Some((epoch, stored.log_id().as_ref()?.index));
         if std::mem::replace(&mut self.sent_members, now) == now {
             return None;
         }
-        members_of(&stored).map(LeaderWord::Members)
+        members_of(&stored).map(LeaderMessage::Members)
     }
 
     /// Returns the list of Raft members, with which a follower answers a request for a session. A node that knows only
     /// this follower can then find the leader. A follower's list may be old, but it is committed, and the node replaces
     /// it with any newer one.
-    fn name_other_voters(&self) -> Option<LeaderWord> {
+    fn name_other_voters(&self) -> Option<LeaderMessage> {
         let has_leader = self.control.leadership.borrow().leader.is_some();
         let all = members_of(&self.control.published.borrow().membership)?;
         // Send the list only if it includes this voter. Otherwise the requesting node would close its stream to this
         // voter, which may be its only one.
         let is_listed = all.members.iter().any(|member| member.name == self.control.own);
-        (has_leader && is_listed && self.control.votes()).then_some(LeaderWord::Members(all))
+        (has_leader && is_listed && self.control.votes()).then_some(LeaderMessage::Members(all))
     }
 }
 

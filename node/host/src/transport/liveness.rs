@@ -39,7 +39,7 @@ use super::{Credentials, handshake_id, tcp};
 
 /// The purpose of a connection. It is the only frame that the dialling side sends. Variants are only ever appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FirstWord {
+pub enum FirstMessage {
     /// Asks the receiver to keep the connection open for as long as its process lives.
     Hold,
     /// Reports that all processes of a session are gone. The answer is an [`ObituaryReply`].
@@ -125,7 +125,7 @@ async fn connection(
     let opened = timeout(SETUP, async {
         let mut stream = accept(&identity, credentials.cluster_id_check().id(), socket).await?;
         let peer = verified(&stream, identity.cluster())?;
-        let request = read_frame::<FirstWord>(&mut stream).await?;
+        let request = read_frame::<FirstMessage>(&mut stream).await?;
         Ok::<_, io::Error>((stream, peer, request))
     });
     let (mut stream, peer, request) = opened.await.map_err(|_| late("handshake", SETUP))??;
@@ -135,9 +135,9 @@ async fn connection(
         .is_err();
     match request {
         // The peer dials again as soon as the connection closes, so the refusal is delayed.
-        FirstWord::Hold if is_revoked => _ = timeout(SETUP, until_closed(&mut stream)).await,
-        FirstWord::Hold => until_closed(&mut stream).await,
-        FirstWord::Obituary(obituary) => {
+        FirstMessage::Hold if is_revoked => _ = timeout(SETUP, until_closed(&mut stream)).await,
+        FirstMessage::Hold => until_closed(&mut stream).await,
+        FirstMessage::Obituary(obituary) => {
             let reply = if is_revoked {
                 ObituaryReply::Refused
             } else {
@@ -289,7 +289,7 @@ async fn open_hold(
         return Err(unwelcome(tls::another_version()));
     }
     stream
-        .write_all(&codec::frame(&FirstWord::Hold).map_err(io::Error::other)?)
+        .write_all(&codec::frame(&FirstMessage::Hold).map_err(io::Error::other)?)
         .await?;
     stream.flush().await?;
     Ok(stream)

@@ -15,7 +15,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 
 use super::handshake_id;
-use super::liveness::FirstWord;
+use super::liveness::FirstMessage;
 
 /// Reports to `voter` at `address` (`host:port`) that all processes of a session are gone, and waits for the reply. The
 /// call may be repeated, at any voter. A voter of another cluster than `cluster` refuses the connection.
@@ -42,7 +42,7 @@ pub fn send(
     let session =
         ClientConnection::new(handshake_id::client(identity, cluster), server_name).map_err(io::Error::other)?;
     let mut stream = StreamOwned::new(session, socket);
-    let frame = codec::frame(&FirstWord::Obituary(obituary.clone())).map_err(io::Error::other)?;
+    let frame = codec::frame(&FirstMessage::Obituary(obituary.clone())).map_err(io::Error::other)?;
     stream
         .write_all(&frame)
         .and_then(|()| stream.flush())

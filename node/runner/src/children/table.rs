@@ -15,7 +15,7 @@ use pando_node_host::threads::Pool;
 use pando_node_telemetry::traces::{Handling, Traces};
 use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{Incarnation, Path, SessionId};
-use pando_protocol::mail::Hand;
+use pando_protocol::mail::DeliveredMessage;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{OnDisconnect, ProcessSpec, Signal};
 use tokio::sync::watch;
@@ -364,8 +364,8 @@ impl RunTable {
     }
 
     /// Passes each delivery to its worker.
-    pub fn deliver(&mut self, deliveries: Vec<Hand>) {
-        let mut of_each: BTreeMap<Incarnation, Vec<Hand>> = BTreeMap::new();
+    pub fn deliver(&mut self, deliveries: Vec<DeliveredMessage>) {
+        let mut of_each: BTreeMap<Incarnation, Vec<DeliveredMessage>> = BTreeMap::new();
         for delivery in deliveries {
             of_each.entry(delivery.incarnation).or_default().push(delivery);
         }

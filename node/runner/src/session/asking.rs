@@ -9,7 +9,7 @@ use std::time::Duration;
 use pando_node_guard::BootTime;
 use pando_protocol::ids::{NodeName, SessionId};
 use pando_protocol::pauses::Pauses;
-use pando_protocol::session::{LeaderWord, Observation, RunnerWord, SessionRequest};
+use pando_protocol::session::{LeaderMessage, Observation, RunnerMessage, SessionRequest};
 
 use super::{Facts, HeldSession, Runner, SessionState};
 use crate::error::RunnerError;
@@ -149,8 +149,8 @@ impl<P: Processes> Runner<P> {
             stopped,
         };
         match &asking.leader {
-            Some(leader) => self.voters.send_to(leader, &RunnerWord::Ask(request)),
-            None => self.voters.broadcast(&RunnerWord::Ask(request)),
+            Some(leader) => self.voters.send_to(leader, &RunnerMessage::Ask(request)),
+            None => self.voters.broadcast(&RunnerMessage::Ask(request)),
         }
     }
 
@@ -174,7 +174,7 @@ impl<P: Processes> Runner<P> {
                 answered,
                 answered_age,
             } = late.lease.beat(now);
-            self.voters.broadcast(&RunnerWord::Beat {
+            self.voters.broadcast(&RunnerMessage::Beat {
                 session: late.id,
                 number,
                 answered,
@@ -193,11 +193,13 @@ impl<P: Processes> Runner<P> {
         };
         let Some(late) = slot else { return Ok(Some(event)) };
         match event {
-            VoterEvent::Message(_, LeaderWord::Granted { session, .. } | LeaderWord::GrantedFor { session, .. })
-                if session == late.id => {}
-            VoterEvent::Message(_, LeaderWord::Over { session }) if session == late.id => *slot = None,
-            VoterEvent::Message(_, LeaderWord::Desired(_)) | VoterEvent::Changed(..) => late.orders.push(event),
-            VoterEvent::Message(_, LeaderWord::Answer { session, number }) if session == late.id => {
+            VoterEvent::Message(
+                _,
+                LeaderMessage::Granted { session, .. } | LeaderMessage::GrantedFor { session, .. },
+            ) if session == late.id => {}
+            VoterEvent::Message(_, LeaderMessage::Over { session }) if session == late.id => *slot = None,
+            VoterEvent::Message(_, LeaderMessage::Desired(_)) | VoterEvent::Changed(..) => late.orders.push(event),
+            VoterEvent::Message(_, LeaderMessage::Answer { session, number }) if session == late.id => {
                 let has_time = late.lease.answered(number).is_some() && now < late.lease.kill_at();
                 if let Some(late) = slot.take_if(|_| has_time && self.leaves_since.is_none()) {
                     self.begin(late.id, late.lease);
@@ -330,7 +332,7 @@ impl<P: Processes> Runner<P> {
             }
         }
         tracing::info!(session = %id, "a session was granted too late or during shutdown: the node does not use it");
-        self.voters.broadcast(&RunnerWord::Observe {
+        self.voters.broadcast(&RunnerMessage::Observe {
             session: id,
             number: 1,
             observation: Observation::Left,

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use pando_node_guard::BootTime;
 use pando_protocol::ids::Incarnation;
-use pando_protocol::mail::{Hand, Settlement};
+use pando_protocol::mail::{DeliveredMessage, Settlement};
 use pando_protocol::session::Observation;
 
 use super::{HeldSession, Runner, SessionState};
@@ -55,7 +55,7 @@ impl SessionMail {
     }
 
     /// Filters out the deliveries that were passed on before.
-    pub(super) fn fresh(&mut self, mut hands: Vec<Hand>) -> Vec<Hand> {
+    pub(super) fn fresh(&mut self, mut hands: Vec<DeliveredMessage>) -> Vec<DeliveredMessage> {
         hands.retain(|hand| {
             let is_fresh = hand.number > self.newest;
             self.newest = self.newest.max(hand.number);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pando_node_guard::BootTime;
 use pando_protocol::added::{OLD_CLUSTER_ADVICE, OLDEST_LIVE_RULES};
 use pando_protocol::ids::NodeName;
-use pando_protocol::session::{LeaderWord, Observation, RunnerWord};
+use pando_protocol::session::{LeaderMessage, Observation, RunnerMessage};
 
 use super::{HeldSession, Runner, SessionState};
 use crate::error::RunnerError;
@@ -41,7 +41,7 @@ impl<P: Processes> Runner<P> {
                         .filter(|voter| session.is_for(&observation, voter, now))
                         .cloned()
                         .collect::<Vec<_>>();
-                    let message = RunnerWord::Observe {
+                    let message = RunnerMessage::Observe {
                         session: session.id,
                         number,
                         observation,
@@ -81,12 +81,12 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    fn handle_leader_message(&mut self, voter: NodeName, message: LeaderWord) -> Result<(), RunnerError> {
-        if let LeaderWord::Granted { nonce, session } | LeaderWord::GrantedFor { nonce, session, .. } = message {
+    fn handle_leader_message(&mut self, voter: NodeName, message: LeaderMessage) -> Result<(), RunnerError> {
+        if let LeaderMessage::Granted { nonce, session } | LeaderMessage::GrantedFor { nonce, session, .. } = message {
             if self.is_granted_again(nonce, session) {
                 return Err(RunnerError::WentBack("it grants a session number for the second time"));
             }
-            let stored = if let LeaderWord::GrantedFor { lease, .. } = message {
+            let stored = if let LeaderMessage::GrantedFor { lease, .. } = message {
                 lease
             } else {
                 Duration::ZERO
@@ -94,7 +94,7 @@ impl<P: Processes> Runner<P> {
             self.granted(nonce, session, stored);
             return Ok(());
         }
-        if let LeaderWord::Rules(rules) = message {
+        if let LeaderMessage::Rules(rules) = message {
             if rules < OLDEST_LIVE_RULES && rules != self.rules {
                 tracing::error!(
                     rules,
@@ -107,30 +107,30 @@ impl<P: Processes> Runner<P> {
                 asking.ask_afresh(Some(voter.clone()));
             }
         }
-        if let LeaderWord::LeaseAdvice { index, lease } = message {
+        if let LeaderMessage::LeaseAdvice { index, lease } = message {
             self.learn_advice(index, lease);
             return Ok(());
         }
-        if let LeaderWord::Members(members) = message {
+        if let LeaderMessage::Members(members) = message {
             self.voters.learn(members);
             return Ok(());
         }
-        if let LeaderWord::RevokedNodes { index, until } = message {
+        if let LeaderMessage::RevokedNodes { index, until } = message {
             self.voters.learn_revoked(index, until);
             return Ok(());
         }
-        if let LeaderWord::Routing(routes) = message {
+        if let LeaderMessage::Routing(routes) = message {
             self.voters.learn_routes(routes);
             return Ok(());
         }
-        if let LeaderWord::Twin { why } = &message
+        if let LeaderMessage::Twin { why } = &message
             && self.voters.includes_this_node()
             && matches!(self.state, SessionState::Asking(_))
         {
             pando_node_host::restart::forbid_restart();
             return Err(RunnerError::Twin(why.clone()));
         }
-        if let LeaderWord::Refused { why, .. } | LeaderWord::Twin { why } = message {
+        if let LeaderMessage::Refused { why, .. } | LeaderMessage::Twin { why } = message {
             // The node repeats its session request until it is granted, so log a refusal only if its reason is new. A
             // refusal that arrives during a session answers an old request, and names this very process as the twin.
             if matches!(self.state, SessionState::Asking(_)) && self.refusal.as_ref() != Some(&why) {
@@ -144,11 +144,11 @@ impl<P: Processes> Runner<P> {
         };
         // Treat the sender as the leader only if it renews the lease (`Answer`) or assigns runs (`Desired`). Other
         // messages may come from a former leader, such as a late confirmation, or a delivery on its separate stream.
-        if matches!(message, LeaderWord::Answer { .. } | LeaderWord::Desired(_)) {
+        if matches!(message, LeaderMessage::Answer { .. } | LeaderMessage::Desired(_)) {
             session.follow(&self.voters, &voter);
         }
         match message {
-            LeaderWord::Answer { session: id, number } if id == session.id => {
+            LeaderMessage::Answer { session: id, number } if id == session.id => {
                 if session.lease.answered(number).is_some() {
                     if session.is_led_from_the_past(&voter, self.processes.now(), session.lease.times().lease) {
                         return Err(RunnerError::WentBack(
@@ -163,7 +163,7 @@ impl<P: Processes> Runner<P> {
                     self.was_renewed = true;
                 }
             }
-            LeaderWord::Applied { session: id, through } if id == session.id => {
+            LeaderMessage::Applied { session: id, through } if id == session.id => {
                 session.outbox.applied(through);
                 session.mail.applied(through);
                 session.is_known |= through > 0;
@@ -183,15 +183,15 @@ impl<P: Processes> Runner<P> {
                     self.act_again();
                 }
             }
-            LeaderWord::Over { session: id } if id == session.id => {
+            LeaderMessage::Over { session: id } if id == session.id => {
                 tracing::warn!(session = %id, "the cluster says that this session is over");
                 self.session_over();
             }
-            LeaderWord::Desired(desired) if desired.session == session.id => {
+            LeaderMessage::Desired(desired) if desired.session == session.id => {
                 session.note_list(&voter, desired.index);
                 self.act(&desired);
             }
-            LeaderWord::Lacks {
+            LeaderMessage::Lacks {
                 session: id,
                 refused,
                 expected,
@@ -200,41 +200,41 @@ impl<P: Processes> Runner<P> {
                     return Err(RunnerError::WentBack("it lacks a report that it had confirmed"));
                 }
             }
-            LeaderWord::Hands { session: id, hands } if id == session.id => {
+            LeaderMessage::Deliveries { session: id, hands } if id == session.id => {
                 let fresh = session.mail.fresh(hands);
                 if !fresh.is_empty() {
                     self.processes.order(ChildOrder::Deliver(fresh));
                 }
             }
-            LeaderWord::Cancel { session: id, hands } if id == session.id => {
+            LeaderMessage::Cancel { session: id, hands } if id == session.id => {
                 self.processes.order(ChildOrder::Cancel(id, hands));
             }
-            LeaderWord::Finishing {
+            LeaderMessage::Finishing {
                 session: id,
                 index,
                 runs,
             } if id == session.id => {
                 session.finishing.learn(index, runs, &self.processes);
             }
-            LeaderWord::Answer { .. }
-            | LeaderWord::Applied { .. }
-            | LeaderWord::Over { .. }
-            | LeaderWord::Desired(_)
-            | LeaderWord::Lacks { .. }
-            | LeaderWord::Cancel { .. }
-            | LeaderWord::Finishing { .. }
-            | LeaderWord::Hands { .. } => {}
-            LeaderWord::Part(_) | LeaderWord::Changes(_) => {} // The stream's reader has already assembled these.
-            LeaderWord::Granted { .. }
-            | LeaderWord::GrantedFor { .. }
-            | LeaderWord::LeaseAdvice { .. }
-            | LeaderWord::Refused { .. }
-            | LeaderWord::Twin { .. }
-            | LeaderWord::Members(_)
-            | LeaderWord::RevokedNodes { .. }
-            | LeaderWord::Rules(_)
-            | LeaderWord::Routes(_)
-            | LeaderWord::Routing(_) => {}
+            LeaderMessage::Answer { .. }
+            | LeaderMessage::Applied { .. }
+            | LeaderMessage::Over { .. }
+            | LeaderMessage::Desired(_)
+            | LeaderMessage::Lacks { .. }
+            | LeaderMessage::Cancel { .. }
+            | LeaderMessage::Finishing { .. }
+            | LeaderMessage::Deliveries { .. } => {}
+            LeaderMessage::Part(_) | LeaderMessage::Changes(_) => {} // The stream's reader has already assembled these.
+            LeaderMessage::Granted { .. }
+            | LeaderMessage::GrantedFor { .. }
+            | LeaderMessage::LeaseAdvice { .. }
+            | LeaderMessage::Refused { .. }
+            | LeaderMessage::Twin { .. }
+            | LeaderMessage::Members(_)
+            | LeaderMessage::RevokedNodes { .. }
+            | LeaderMessage::Rules(_)
+            | LeaderMessage::Routes(_)
+            | LeaderMessage::Routing(_) => {}
         }
         Ok(())
     }
@@ -286,7 +286,7 @@ impl HeldSession {
             answered,
             answered_age,
         } = self.lease.beat(now);
-        let message = RunnerWord::Beat {
+        let message = RunnerMessage::Beat {
             session: self.id,
             number,
             answered,
@@ -346,7 +346,7 @@ impl HeldSession {
 
     fn send_observation(&self, voters: &Voters, now: BootTime, number: u64, observation: Observation) {
         let leader = self.receiver(&observation, now);
-        let message = RunnerWord::Observe {
+        let message = RunnerMessage::Observe {
             session: self.id,
             number,
             observation,
@@ -388,8 +388,8 @@ impl HeldSession {
 
     /// Builds the message that tells a voter this node's session, and the number of the newest mailbox delivery that
     /// the node has received.
-    fn holds(&self) -> RunnerWord {
-        RunnerWord::Holds {
+    fn holds(&self) -> RunnerMessage {
+        RunnerMessage::Holds {
             session: self.id,
             hand: self.mail.newest(),
             window: None,
@@ -402,7 +402,7 @@ impl HeldSession {
         for (number, observation) in self.outbox.unconfirmed() {
             voters.send_to(
                 to,
-                &RunnerWord::Observe {
+                &RunnerMessage::Observe {
                     session: self.id,
                     number,
                     observation: observation.clone(),

@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn a_large_result_has_time_to_travel_before_it_is_sent_again() {
         let mut outbox = Outbox::default();
-        let message = pando_protocol::mail::Word::Done {
+        let message = pando_protocol::mail::WorkerResult::Done {
             reply: Some(vec![0; 1 << 20].into()),
         };
         outbox.push(Observation::Settled(vec![Settlement { hand: 1, word: message }]), at(0));

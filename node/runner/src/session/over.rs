@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_protocol::ids::SessionId;
-use pando_protocol::session::{NodeRole, Observation, RunnerWord};
+use pando_protocol::session::{NodeRole, Observation, RunnerMessage};
 
 use super::asking::PendingSession;
 use super::surviving::{Adoption, SurvivingRuns};
@@ -111,7 +111,7 @@ impl<P: Processes> Runner<P> {
             if at == 0 {
                 adoption.set_report_number(number);
             }
-            self.voters.broadcast(&RunnerWord::Observe {
+            self.voters.broadcast(&RunnerMessage::Observe {
                 session: session.id,
                 number,
                 observation,

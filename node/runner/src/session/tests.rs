@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use pando_node_guard::messages::{FromGuard, ToGuard};
 use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{Incarnation, Path};
-use pando_protocol::mail::{Hand, Readiness, Settlement, Word};
-use pando_protocol::session::{Ending, LeaderWord, Observation, RunnerWord, SessionRequest, Wanted};
+use pando_protocol::mail::{DeliveredMessage, Readiness, Settlement, WorkerResult};
+use pando_protocol::session::{Ending, LeaderMessage, Observation, RunnerMessage, SessionRequest, Wanted};
 use pando_protocol::spec::{Command, OnDisconnect, ProcessSpec};
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ enum Order {
     Finish(u64, Duration),
     EndFinishing(u64),
     Kill(u64),
-    Hand(Vec<u64>),
+    Deliver(Vec<u64>),
     HoldWorkers(bool),
     EndSession(SessionId),
     KillGuard,
@@ -117,7 +117,7 @@ impl Processes for SimulatedProcesses {
             ChildOrder::Finish(incarnation, limit) => self.note(Order::Finish(incarnation.0, limit)),
             ChildOrder::EndFinishing(incarnation) => self.note(Order::EndFinishing(incarnation.0)),
             ChildOrder::Kill(incarnation) => self.note(Order::Kill(incarnation.0)),
-            ChildOrder::Deliver(all) => self.note(Order::Hand(all.iter().map(|delivery| delivery.number).collect())),
+            ChildOrder::Deliver(all) => self.note(Order::Deliver(all.iter().map(|delivery| delivery.number).collect())),
             ChildOrder::HoldWorkers(holds) => self.note(Order::HoldWorkers(holds)),
             ChildOrder::Renew(session, renewal) => self.renew(session, renewal.kill_at),
             ChildOrder::EndSession(session) => {
@@ -142,9 +142,9 @@ impl Processes for SimulatedProcesses {
 }
 
 struct World {
-    messages: mpsc::Receiver<RunnerWord>,
+    messages: mpsc::Receiver<RunnerMessage>,
     /// The messages that a follower receives.
-    at_follower: mpsc::Receiver<RunnerWord>,
+    at_follower: mpsc::Receiver<RunnerMessage>,
     from_voters: mpsc::Sender<VoterEvent>,
     events: mpsc::Sender<ChildEvent>,
     orders: Arc<Mutex<Vec<Order>>>,
@@ -299,7 +299,7 @@ fn gone(session: SessionId) -> ChildEvent {
 }
 
 impl World {
-    async fn leader_sends(&self, message: LeaderWord) {
+    async fn leader_sends(&self, message: LeaderMessage) {
         self.from_voters
             .send(VoterEvent::Message(leader(), message))
             .await
@@ -307,16 +307,16 @@ impl World {
     }
 
     async fn applied(&self, session: SessionId, through: u64) {
-        self.leader_sends(LeaderWord::Applied { session, through }).await;
+        self.leader_sends(LeaderMessage::Applied { session, through }).await;
     }
 
     async fn over(&self, session: SessionId) {
-        self.leader_sends(LeaderWord::Over { session }).await;
+        self.leader_sends(LeaderMessage::Over { session }).await;
     }
 
     async fn desire(&self, session: SessionId, index: u64, run: Vec<Wanted>, end: Vec<u64>) {
         let end = end.into_iter().map(ending).collect();
-        self.leader_sends(LeaderWord::Desired(Desired {
+        self.leader_sends(LeaderMessage::Desired(Desired {
             session,
             index,
             run,
@@ -327,13 +327,13 @@ impl World {
 
     /// Waits for the node's next message to the leader, skipping `Beat`, `Holds` and `Build`. If `self.answers` is set,
     /// each `Beat` (a request to renew the lease) is answered meanwhile.
-    async fn message(&mut self) -> RunnerWord {
+    async fn message(&mut self) -> RunnerMessage {
         loop {
             match self.messages.recv().await.expect("the runner has ended") {
-                RunnerWord::Beat { session, number, .. } if self.answers => {
-                    self.leader_sends(LeaderWord::Answer { session, number }).await;
+                RunnerMessage::Beat { session, number, .. } if self.answers => {
+                    self.leader_sends(LeaderMessage::Answer { session, number }).await;
                 }
-                RunnerWord::Beat { .. } | RunnerWord::Holds { .. } | RunnerWord::Build(_) => {}
+                RunnerMessage::Beat { .. } | RunnerMessage::Holds { .. } | RunnerMessage::Build(_) => {}
                 message => return message,
             }
         }
@@ -342,7 +342,8 @@ impl World {
     /// Waits for the node's next request to renew its lease, and returns its session and number without answering it.
     async fn next_beat(&mut self) -> (SessionId, u64) {
         loop {
-            if let RunnerWord::Beat { session, number, .. } = self.messages.recv().await.expect("the runner has ended")
+            if let RunnerMessage::Beat { session, number, .. } =
+                self.messages.recv().await.expect("the runner has ended")
             {
                 return (session, number);
             }
@@ -364,14 +365,14 @@ impl World {
     }
 
     async fn asked(&mut self) -> SessionRequest {
-        let RunnerWord::Ask(request) = self.message().await else {
+        let RunnerMessage::Ask(request) = self.message().await else {
             panic!("it does not ask")
         };
         request
     }
 
     async fn granted(&self, request: &SessionRequest, session: SessionId) {
-        self.leader_sends(LeaderWord::Granted {
+        self.leader_sends(LeaderMessage::Granted {
             nonce: request.nonce,
             session,
         })
@@ -398,7 +399,7 @@ impl World {
 
     async fn observed(&mut self) -> (SessionId, u64, Observation) {
         match self.message().await {
-            RunnerWord::Observe {
+            RunnerMessage::Observe {
                 session,
                 number,
                 observation,
@@ -409,7 +410,7 @@ impl World {
 
     /// Lets this much time pass, and returns the messages that the node has sent to the leader, except for routine ones
     /// such as lease renewal requests.
-    async fn pass(&mut self, time: Duration) -> Vec<RunnerWord> {
+    async fn pass(&mut self, time: Duration) -> Vec<RunnerMessage> {
         let until = Instant::now() + time;
         let mut messages = Vec::new();
         while let Ok(message) = tokio::time::timeout_at(until, self.message()).await {
@@ -441,6 +442,6 @@ impl World {
     }
 }
 
-fn only_asks(messages: &[RunnerWord]) -> bool {
-    messages.iter().all(|message| matches!(message, RunnerWord::Ask(_)))
+fn only_asks(messages: &[RunnerMessage]) -> bool {
+    messages.iter().all(|message| matches!(message, RunnerMessage::Ask(_)))
 }

@@ -10,7 +10,7 @@ use pando_client::quic::acknowledged_packets;
 use pando_node_host::transport::{Lane, detour};
 use pando_protocol::ids::NodeName;
 use pando_protocol::message::Channel;
-use pando_protocol::session::RunnerWord;
+use pando_protocol::session::RunnerMessage;
 use quinn::Connection;
 use tokio::time::{Instant, sleep};
 
@@ -111,7 +111,7 @@ impl VoterLink {
             }
         };
         if channel == Channel::Session {
-            writer.send(&RunnerWord::Build(self.build.clone())).await?;
+            writer.send(&RunnerMessage::Build(self.build.clone())).await?;
         }
         Ok((writer, reader))
     }

@@ -6,7 +6,7 @@ use pando_client::quic::Tuning;
 use pando_node_host::transport::IncomingStream;
 use pando_node_host::transport::fixture::{Cluster, LIMIT, Node, reusable_address};
 use pando_protocol::ids::SessionId;
-use pando_protocol::mail::{Settlement, Word};
+use pando_protocol::mail::{Settlement, WorkerResult};
 use pando_protocol::session::Observation;
 use tokio::time::timeout;
 
@@ -14,8 +14,8 @@ use super::*;
 
 const SESSION: SessionId = SessionId(1);
 
-fn beat() -> RunnerWord {
-    RunnerWord::Beat {
+fn beat() -> RunnerMessage {
+    RunnerMessage::Beat {
         session: SESSION,
         number: 7,
         answered: 6,
@@ -24,15 +24,15 @@ fn beat() -> RunnerWord {
 }
 
 /// A runner's report with a 2 MiB reply, so that a few of them fill the flow-control window of a stream.
-fn settled(number: u64) -> RunnerWord {
-    let message = Word::Done {
+fn settled(number: u64) -> RunnerMessage {
+    let message = WorkerResult::Done {
         reply: Some(vec![0; 2 << 20].into()),
     };
     let observation = Observation::Settled(vec![Settlement {
         hand: number,
         word: message,
     }]);
-    RunnerWord::Observe {
+    RunnerMessage::Observe {
         session: SESSION,
         number,
         observation,
@@ -88,7 +88,7 @@ async fn neither_unread_messages_nor_a_flood_of_others_delays_a_beat_or_its_answ
     timeout(LIMIT, blocked).await.expect("words wait");
     voters.broadcast(&beat());
     assert_eq!(
-        timeout(LIMIT, lease.reader.expect::<RunnerWord>())
+        timeout(LIMIT, lease.reader.expect::<RunnerMessage>())
             .await
             .expect("a beat")
             .unwrap(),
@@ -97,23 +97,23 @@ async fn neither_unread_messages_nor_a_flood_of_others_delays_a_beat_or_its_answ
 
     // The runner must still read the session stream, although its own writes on it are blocked. And a flood on the mail
     // stream must not delay the answer to a lease renewal.
-    let flood = LeaderWord::Applied {
+    let flood = LeaderMessage::Applied {
         session: SESSION,
         through: 1,
     };
     session
         .writer
-        .send(&LeaderWord::Over { session: SESSION })
+        .send(&LeaderMessage::Over { session: SESSION })
         .await
         .unwrap();
     let next = timeout(LIMIT, events.recv())
         .await
         .expect("a word on a stream that is blocked the other way");
     assert!(
-        matches!(next, Some(VoterEvent::Message(_, LeaderWord::Over { .. }))),
+        matches!(next, Some(VoterEvent::Message(_, LeaderMessage::Over { .. }))),
         "{next:?}"
     );
-    let answer = LeaderWord::Answer {
+    let answer = LeaderMessage::Answer {
         session: SESSION,
         number: 7,
     };
@@ -124,7 +124,7 @@ async fn neither_unread_messages_nor_a_flood_of_others_delays_a_beat_or_its_answ
     let answered = async {
         while !matches!(
             events.recv().await,
-            Some(VoterEvent::Message(_, LeaderWord::Answer { .. }))
+            Some(VoterEvent::Message(_, LeaderMessage::Answer { .. }))
         ) {}
     };
     timeout(LIMIT, answered).await.expect("an answer");
@@ -175,7 +175,7 @@ async fn a_closed_mail_or_session_stream_is_reopened_without_closing_the_lease_s
         voters.broadcast(&beat());
         let lease = streams.get_mut(&(Channel::Lease as u8)).unwrap();
         assert_eq!(
-            timeout(LIMIT, lease.reader.expect::<RunnerWord>())
+            timeout(LIMIT, lease.reader.expect::<RunnerMessage>())
                 .await
                 .expect("a beat")
                 .unwrap(),
@@ -184,10 +184,10 @@ async fn a_closed_mail_or_session_stream_is_reopened_without_closing_the_lease_s
     }
     let session = streams.get_mut(&(Channel::Session as u8)).unwrap();
     assert_eq!(
-        session.reader.expect::<RunnerWord>().await.unwrap(),
-        RunnerWord::Build(pando_node_host::builds::own(1))
+        session.reader.expect::<RunnerMessage>().await.unwrap(),
+        RunnerMessage::Build(pando_node_host::builds::own(1))
     );
-    let holds = RunnerWord::Holds {
+    let holds = RunnerMessage::Holds {
         session: SESSION,
         hand: 3,
         window: None,
@@ -196,7 +196,7 @@ async fn a_closed_mail_or_session_stream_is_reopened_without_closing_the_lease_s
     for channel in [Channel::Mail, Channel::Session] {
         let stream = streams.get_mut(&(channel as u8)).unwrap();
         assert_eq!(
-            timeout(LIMIT, stream.reader.expect::<RunnerWord>())
+            timeout(LIMIT, stream.reader.expect::<RunnerMessage>())
                 .await
                 .expect("a word")
                 .unwrap(),

@@ -15,7 +15,7 @@ mod stop;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
-use pando_protocol::mail::{Hand, MAX_FAILURE, Readiness, Settlement, Word};
+use pando_protocol::mail::{DeliveredMessage, MAX_FAILURE, Readiness, Settlement, WorkerResult};
 use pando_protocol::worker::{
     Delivery, Extensions, FromWorker, Line, MAX_LINE, Message, NONSENSE_IN_A_ROW, NONSENSE_IN_A_RUN, ToWorker,
 };
@@ -184,8 +184,8 @@ impl WorkerState {
     }
 
     /// Queues deliveries for the worker, and ignores repeated ones.
-    pub fn deliver(&mut self, deliveries: Vec<Hand>, now: Instant) {
-        for Hand {
+    pub fn deliver(&mut self, deliveries: Vec<DeliveredMessage>, now: Instant) {
+        for DeliveredMessage {
             number,
             worker: _,
             incarnation: _,
@@ -667,16 +667,16 @@ impl WorkerState {
         self.asked.remove(&number);
         outputs.settlements.push(Settlement {
             hand: number,
-            word: Word::Untouched,
+            word: WorkerResult::Untouched,
         });
     }
 
     /// Counts the failures in a row. If they make the worker sick, the messages that wait for it go back to the mailbox.
-    fn note_result(&mut self, id: &str, outcome: &Word, outputs: &mut Outputs) {
+    fn note_result(&mut self, id: &str, outcome: &WorkerResult, outputs: &mut Outputs) {
         match outcome {
-            Word::Done { .. } | Word::DoneWith(_) => self.failed.clear(),
-            Word::RetryAfter { .. } if self.limits.delays_retries => {}
-            Word::Failed { .. } | Word::RetryAfter { .. } | Word::Hung { .. } => {
+            WorkerResult::Done { .. } | WorkerResult::DoneWith(_) => self.failed.clear(),
+            WorkerResult::RetryAfter { .. } if self.limits.delays_retries => {}
+            WorkerResult::Failed { .. } | WorkerResult::RetryAfter { .. } | WorkerResult::Hung { .. } => {
                 let most = self.limits.suspect_after as usize;
                 let was_sick = self.failed.len() >= most;
                 if !was_sick {
@@ -691,7 +691,7 @@ impl WorkerState {
                     }
                 }
             }
-            Word::Rejected { .. } | Word::Returned | Word::Untouched => {}
+            WorkerResult::Rejected { .. } | WorkerResult::Returned | WorkerResult::Untouched => {}
         }
     }
 
@@ -764,7 +764,7 @@ impl WorkerState {
                     Err(why) => return Err(why),
                 }
             }
-            FromWorker::Done { ids, reply } => return self.settle(ids, &Word::Done { reply }, now, outputs),
+            FromWorker::Done { ids, reply } => return self.settle(ids, &WorkerResult::Done { reply }, now, outputs),
             FromWorker::DoneWith { id, mut effects } => {
                 // Drop a reply that no sender waits for, so that it cannot make the result too large in the check
                 // below.
@@ -772,24 +772,24 @@ impl WorkerState {
                     .reply
                     .take_if(|_| !self.numbers.get(&id).is_some_and(|number| self.asked.contains(number)));
                 let outcome = match effects.check_size() {
-                    Ok(()) => Word::DoneWith(effects),
-                    Err(error) => Word::Rejected { error },
+                    Ok(()) => WorkerResult::DoneWith(effects),
+                    Err(error) => WorkerResult::Rejected { error },
                 };
                 return self.settle(vec![id], &outcome, now, outputs);
             }
             FromWorker::Failed { id, error, retry } => {
                 let error = shortened(error);
                 let outcome = if retry {
-                    Word::Failed { error }
+                    WorkerResult::Failed { error }
                 } else {
-                    Word::Rejected { error }
+                    WorkerResult::Rejected { error }
                 };
                 return self.settle(vec![id], &outcome, now, outputs);
             }
             FromWorker::RetryAfter { id, error, after } => {
                 return self.settle(
                     vec![id],
-                    &Word::RetryAfter {
+                    &WorkerResult::RetryAfter {
                         error: shortened(error),
                         after,
                     },
@@ -797,7 +797,7 @@ impl WorkerState {
                     outputs,
                 );
             }
-            FromWorker::Returned { ids } => return self.settle(ids, &Word::Returned, now, outputs),
+            FromWorker::Returned { ids } => return self.settle(ids, &WorkerResult::Returned, now, outputs),
         }
         Ok(())
     }
@@ -838,7 +838,13 @@ impl WorkerState {
 
     /// Reports `outcome` as the result of each message in `ids` that the worker holds. Returns an error for the first
     /// id that the worker neither holds nor has recently finished.
-    fn settle(&mut self, ids: Vec<String>, outcome: &Word, now: Instant, outputs: &mut Outputs) -> Result<(), String> {
+    fn settle(
+        &mut self,
+        ids: Vec<String>,
+        outcome: &WorkerResult,
+        now: Instant,
+        outputs: &mut Outputs,
+    ) -> Result<(), String> {
         let mut wrong = None;
         for id in ids {
             let Some(number) = self.numbers.remove(&id) else {
@@ -865,15 +871,19 @@ impl WorkerState {
             let has_hung = self.cancelled.remove(&number) && !is_withdrawn;
             let word = match outcome {
                 // Drop a reply that no sender waits for, because it would only enlarge the Raft log.
-                Word::Done { reply: Some(_) } if !self.asked.contains(&number) => Word::Done { reply: None },
-                Word::Failed { error } | Word::RetryAfter { error, .. } if has_hung && self.limits.counts_crashes => {
-                    Word::Hung { error: error.clone() }
+                WorkerResult::Done { reply: Some(_) } if !self.asked.contains(&number) => {
+                    WorkerResult::Done { reply: None }
+                }
+                WorkerResult::Failed { error } | WorkerResult::RetryAfter { error, .. }
+                    if has_hung && self.limits.counts_crashes =>
+                {
+                    WorkerResult::Hung { error: error.clone() }
                 }
                 // A returned message is not charged, so it could hang for ever.
-                Word::Returned if has_hung && self.limits.counts_crashes => Word::Hung {
+                WorkerResult::Returned if has_hung && self.limits.counts_crashes => WorkerResult::Hung {
                     error: RETURNED_AFTER_HANG.into(),
                 },
-                Word::Returned if has_hung => Word::Failed {
+                WorkerResult::Returned if has_hung => WorkerResult::Failed {
                     error: RETURNED_AFTER_HANG.into(),
                 },
                 outcome => outcome.clone(),

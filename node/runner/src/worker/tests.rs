@@ -1,7 +1,7 @@
 //! Tests of the connection to a worker, with real sockets and simulated workers.
 
 use pando_node_telemetry::traces::Traces;
-use pando_protocol::mail::{Headers, Readiness, Word};
+use pando_protocol::mail::{Headers, Readiness, WorkerResult};
 use pando_protocol::spec::UNSET_READY_WITHIN;
 use pando_protocol::worker::{FromWorker, Line, MAX_LINE_TO_WORKER, ToWorker};
 use tempfile::TempDir;
@@ -111,8 +111,8 @@ fn limits(handling_timeout: Duration) -> WorkerLimits {
     }
 }
 
-fn hand(number: u64, bytes: usize) -> Hand {
-    Hand {
+fn hand(number: u64, bytes: usize) -> DeliveredMessage {
+    DeliveredMessage {
         number,
         worker: "/t/a".parse().unwrap(),
         incarnation: RUN,
@@ -283,7 +283,10 @@ async fn the_stop_line_comes_before_the_signal_and_settlements_count_until_the_e
         .into_iter()
         .map(|settlement| (settlement.hand, settlement.word))
         .collect();
-    assert_eq!(outcomes, [(1, Word::Done { reply: None }), (2, Word::Returned)]);
+    assert_eq!(
+        outcomes,
+        [(1, WorkerResult::Done { reply: None }), (2, WorkerResult::Returned)]
+    );
 }
 
 #[tokio::test]
@@ -395,13 +398,13 @@ async fn a_worker_built_with_the_rust_library_settles_all_its_messages() {
     }
     assert_eq!(
         settled[&1],
-        Word::Done {
+        WorkerResult::Done {
             reply: Some("did m1".into())
         }
     );
-    assert_eq!(settled[&3], Word::Failed { error: "three".into() });
-    assert_eq!(settled[&4], Word::Rejected { error: "four".into() });
-    assert!(matches!(&settled[&5], Word::Failed { error } if error.contains("invalid digit")));
+    assert_eq!(settled[&3], WorkerResult::Failed { error: "three".into() });
+    assert_eq!(settled[&4], WorkerResult::Rejected { error: "four".into() });
+    assert!(matches!(&settled[&5], WorkerResult::Failed { error } if error.contains("invalid digit")));
     handle.stop(None);
     timeout(SOON, working)
         .await
@@ -425,7 +428,7 @@ async fn progress_just_before_the_result_causes_no_protocol_error() {
         async { Ok::<(), Failure>(()) }
     }));
     let (mut stream, _) = node.accept().await.unwrap();
-    let Hand {
+    let DeliveredMessage {
         id,
         attempt,
         life,

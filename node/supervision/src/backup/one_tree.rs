@@ -191,7 +191,7 @@ fn belongs_to(part: &Part, root: &Path) -> bool {
         | Part::Crash(..)
         | Part::Assigned(..)
         | Part::Reserved(..)
-        | Part::Hand(..)
+        | Part::Delivery(..)
         | Part::Apart(_)
         | Part::QueueResumes(_)
         | Part::SessionTeardown(_)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pando_protocol::cause::{CauseChain, CauseClass};
 use pando_protocol::ids::{NodeName, Path, SessionId};
-use pando_protocol::mail::{Settlement, Word};
+use pando_protocol::mail::{Settlement, WorkerResult};
 
 use crate::endings::exits::has_begun;
 use crate::state::cluster::{ProcessPhase, Run};
@@ -23,7 +23,7 @@ impl Transition<'_> {
             for (worker, cause) in self.agenda.take_late_charges() {
                 self.charge_late(&worker, &cause);
             }
-            let has_failed = matches!(result.word, Word::Failed { .. } | Word::Hung { .. })
+            let has_failed = matches!(result.word, WorkerResult::Failed { .. } | WorkerResult::Hung { .. })
                 && !self.mail().is_cancelled(&delivery.mailbox, delivery.message);
             self.mail().settle(node, &delivery, result);
             if has_failed {

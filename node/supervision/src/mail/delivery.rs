@@ -2,7 +2,7 @@
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
 use pando_protocol::keyed::Marks;
-use pando_protocol::mail::{Hand, REDELIVERED};
+use pando_protocol::mail::{DeliveredMessage, REDELIVERED};
 
 use super::choice::{Choice, Company, choose};
 use super::context::Mail;
@@ -159,7 +159,13 @@ pub(super) fn too_old_node<'w>(cluster: &Cluster, worker: &'w Worker) -> Option<
 
 /// The messages that the workers of a node's session hold, in the order of delivery, beginning after the delivery
 /// number `after`. Their total size is at most `bytes`, but the first one is always included.
-pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after: u64, bytes: u64) -> Vec<Hand> {
+pub fn deliveries(
+    cluster: &Cluster,
+    node: &NodeName,
+    session: SessionId,
+    after: u64,
+    bytes: u64,
+) -> Vec<DeliveredMessage> {
     let Some(session) = cluster.session(node, session) else {
         return Vec::new();
     };
@@ -211,7 +217,7 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
             headers.remove(REDELIVERED);
         }
         marks.put_into(&mut headers);
-        let hand = Hand {
+        let hand = DeliveredMessage {
             number: *number,
             worker: worker.clone(),
             incarnation: *incarnation,
@@ -224,7 +230,7 @@ pub fn deliveries(cluster: &Cluster, node: &NodeName, session: SessionId, after:
         };
         // If the node does not have a cancelled message yet, it gets a node check instead, which it returns at once.
         found.push(if *is_node_check || known.is_cancelled() {
-            hand.into_probe()
+            hand.into_node_check()
         } else {
             hand
         });

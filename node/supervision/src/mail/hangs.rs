@@ -5,7 +5,7 @@
 
 use pando_protocol::cause::{CauseChain, ExitHow};
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{Settlement, Word};
+use pando_protocol::mail::{Settlement, WorkerResult};
 
 use super::context::Mail;
 use crate::state::cluster::Run;
@@ -30,9 +30,9 @@ impl Mail<'_> {
                 _ => error.clone(),
             };
             let word = if counts_crashes {
-                Word::Hung { error }
+                WorkerResult::Hung { error }
             } else {
-                Word::Failed { error }
+                WorkerResult::Failed { error }
             };
             let result = Settlement { hand: *hand, word };
             if let Some(held) = self.take_delivery(&run.node, run.session, &result) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::ids::{NodeName, Path, SessionId};
-use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_PAYLOAD, Payload, Settlement, Word};
+use pando_protocol::mail::{AttemptEnd, DeathKind, MAX_PAYLOAD, Payload, Settlement, WorkerResult};
 use pando_protocol::schedule::MAX_DELAY;
 
 use super::context::Mail;
@@ -33,7 +33,7 @@ impl Mail<'_> {
             .session_mut(node, session)?
             .deliveries
             .remove(&result.hand)?;
-        if !matches!(result.word, Word::Returned | Word::Untouched) {
+        if !matches!(result.word, WorkerResult::Returned | WorkerResult::Untouched) {
             self.legacy_survived(&held.mailbox, held.message);
         }
         Some(held)
@@ -51,7 +51,11 @@ impl Mail<'_> {
         let now = self.now();
         self.mail_changed(at);
         let is_cancelled = self.is_cancelled(at, *number);
-        if held.is_node_check && !is_cancelled && word == Word::Untouched && self.deliver_after_check(held, delivery) {
+        if held.is_node_check
+            && !is_cancelled
+            && word == WorkerResult::Untouched
+            && self.deliver_after_check(held, delivery)
+        {
             return;
         }
         self.end_trial(at, *number);
@@ -60,24 +64,28 @@ impl Mail<'_> {
             return self.purge(at, *number);
         }
         match word {
-            Word::Done { reply } => self.done(held, reply),
-            Word::Untouched if self.cluster.follows(UNTOUCHED_IS_UNDELIVERED) => self.requeue(at, *number, None),
-            Word::Untouched => self.put_back(at, *number, false),
-            Word::DoneWith(effects) => self.done_with(held, node, *effects),
-            Word::Failed { error } | Word::RetryAfter { error, .. } if self.is_legacy() => {
+            WorkerResult::Done { reply } => self.done(held, reply),
+            WorkerResult::Untouched if self.cluster.follows(UNTOUCHED_IS_UNDELIVERED) => {
+                self.requeue(at, *number, None)
+            }
+            WorkerResult::Untouched => self.put_back(at, *number, false),
+            WorkerResult::DoneWith(effects) => self.done_with(held, node, *effects),
+            WorkerResult::Failed { error } | WorkerResult::RetryAfter { error, .. } if self.is_legacy() => {
                 self.legacy_failed(held, node, &error);
             }
-            Word::Failed { error } => self.failed(held, node, &error, Fault::Failure, None),
-            Word::RetryAfter { error, after } => self.failed(held, node, &error, Fault::RequestedDelay, Some(after)),
-            Word::Hung { error } => {
+            WorkerResult::Failed { error } => self.failed(held, node, &error, Fault::Failure, None),
+            WorkerResult::RetryAfter { error, after } => {
+                self.failed(held, node, &error, Fault::RequestedDelay, Some(after))
+            }
+            WorkerResult::Hung { error } => {
                 self.count_crash(at, *number);
                 self.failed(held, node, &error, Fault::Hang, Some(Duration::ZERO));
             }
-            Word::Rejected { error } => {
+            WorkerResult::Rejected { error } => {
                 let why = format!("{worker} said that it can never be handled: {}", clipped(&error, 200));
                 self.reject(held, node, &error, why);
             }
-            Word::Returned => {
+            WorkerResult::Returned => {
                 let attempt = self.attempt(
                     held,
                     node,
@@ -99,7 +107,7 @@ impl Mail<'_> {
 
     /// Takes a delivery from the worker that has reported its result, and measures the worker's speed. Returns whether
     /// the worker is stopping.
-    fn release_from_worker(&mut self, held: &Delivery, delivery: u64, word: &Word, is_cancelled: bool) -> bool {
+    fn release_from_worker(&mut self, held: &Delivery, delivery: u64, word: &WorkerResult, is_cancelled: bool) -> bool {
         let now = self.now();
         let is_legacy = self.is_legacy();
         let commit_time = self.cluster.head.commit_time;
@@ -111,10 +119,10 @@ impl Mail<'_> {
                 run.idle_since = (may_sleep && run.held.is_empty()).then_some(now);
                 match word {
                     _ if held.is_node_check || is_cancelled => {}
-                    Word::Untouched => run.pace = Pace::slow(now),
+                    WorkerResult::Untouched => run.pace = Pace::slow(now),
                     _ => run.pace.settle(now, commit_time),
                 }
-                run.has_handled |= !is_legacy && !matches!(word, Word::Returned | Word::Untouched);
+                run.has_handled |= !is_legacy && !matches!(word, WorkerResult::Returned | WorkerResult::Untouched);
                 run.alone &= !run.held.is_empty();
             }
             worker.run.as_ref().is_some_and(|run| run.stopping)

@@ -463,7 +463,7 @@ pub struct Worker {
     #[serde(default, with = "added::WorkerFailures")]
     pub failures: Option<Arc<Failures>>,
     /// The worker's failures and crashes since its last success.
-    #[serde(default, with = "added::WorkerSetbacks")]
+    #[serde(default, with = "added::WorkerFaults")]
     pub faults: Option<Arc<Faults>>,
     /// Set if the worker has died without starting a message. To test whether it also dies without messages, it then
     /// gets none until a run has lasted a second.
@@ -551,7 +551,7 @@ pub struct Delivery {
     pub at: Duration,
     /// Whether this is only an empty test delivery, which the node returns at once to show that it is alive. The real
     /// message follows. This keeps a message from being blamed for the loss of a node that was dead already.
-    #[serde(default, with = "added::DeliveryIsProbe")]
+    #[serde(default, with = "added::DeliveryIsNodeCheck")]
     pub is_node_check: bool,
 }
 

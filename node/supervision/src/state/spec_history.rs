@@ -40,7 +40,7 @@ pub struct KeptSpec {
     #[serde(default, with = "added::SucceededJobs")]
     pub succeeded_jobs: OrdSet<Path>,
     /// How the spec has fared. It is `None` if the spec dates from before version 9 of the rules.
-    #[serde(default, with = "added::SpecTrial")]
+    #[serde(default, with = "added::SpecWatch")]
     pub watch: Option<SpecWatch>,
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use pando_protocol::mail::{Hand, MAX_HEADERS, Settlement, Word};
+use pando_protocol::mail::{DeliveredMessage, MAX_HEADERS, Settlement, WorkerResult};
 
 use super::sending::TRACEPARENT;
 use super::{Mark, Span, SpanKind, TraceContext, Traces, Value};
@@ -26,7 +26,7 @@ impl Handling {
     }
 
     /// The worker is given these. Those that are traced say so: what it does for one is part of its attempt.
-    pub fn hand(&mut self, hands: &mut [Hand]) {
+    pub fn hand(&mut self, hands: &mut [DeliveredMessage]) {
         if !self.traces.is_on() {
             return;
         }
@@ -85,7 +85,9 @@ impl Handling {
     /// exceeded for the sake of a trace.
     pub fn continue_in_follow_ups(&self, settlements: &mut [Settlement]) {
         for Settlement { hand, word } in settlements {
-            let Word::DoneWith(effects) = word else { continue };
+            let WorkerResult::DoneWith(effects) = word else {
+                continue;
+            };
             let Some(span) = self.held.get(hand) else { continue };
             let header = span.context.to_string();
             let mut traced = effects.clone();
@@ -106,13 +108,13 @@ impl Handling {
     pub fn settled(&mut self, settlements: &[Settlement]) {
         for Settlement { hand, word } in settlements {
             let (outcome, error) = match word {
-                Word::Done { .. } | Word::DoneWith(_) => ("done", None),
-                Word::Failed { error } | Word::RetryAfter { error, .. } | Word::Hung { error } => {
-                    ("failed", Some(error.clone()))
-                }
-                Word::Rejected { error } => ("rejected", Some(error.clone())),
-                Word::Returned => ("returned", None),
-                Word::Untouched => ("not_started", None),
+                WorkerResult::Done { .. } | WorkerResult::DoneWith(_) => ("done", None),
+                WorkerResult::Failed { error }
+                | WorkerResult::RetryAfter { error, .. }
+                | WorkerResult::Hung { error } => ("failed", Some(error.clone())),
+                WorkerResult::Rejected { error } => ("rejected", Some(error.clone())),
+                WorkerResult::Returned => ("returned", None),
+                WorkerResult::Untouched => ("not_started", None),
             };
             self.end(*hand, outcome, error);
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pando_protocol::ids::{ClientId, Incarnation};
-use pando_protocol::mail::{Hand, MAX_HEADERS, NewMessage, Settlement, Word};
+use pando_protocol::mail::{DeliveredMessage, MAX_HEADERS, NewMessage, Settlement, WorkerResult};
 use pando_protocol::message::{Change, Write};
 use pando_protocol::rejection::Rejection;
 
@@ -107,7 +107,7 @@ fn a_message_and_its_attempts_continue_the_trace_of_the_sender() {
     );
 
     let mut handling = Handling::new(traces);
-    let mut hands: Vec<Hand> = (1..=3).map(|number| hand(number, &sent.context.to_string())).collect();
+    let mut hands: Vec<DeliveredMessage> = (1..=3).map(|number| hand(number, &sent.context.to_string())).collect();
     handling.hand(&mut hands);
     let given: Vec<_> = hands
         .iter()
@@ -116,7 +116,7 @@ fn a_message_and_its_attempts_continue_the_trace_of_the_sender() {
     handling.begun(&[1, 2]);
     handling.settled(&[Settlement {
         hand: 1,
-        word: Word::Failed { error: "no".into() },
+        word: WorkerResult::Failed { error: "no".into() },
     }]);
     handling.ended();
     let taken = sink.taken();
@@ -148,17 +148,17 @@ fn a_follow_up_continues_the_trace_of_its_attempt() {
         .push(FollowUp::new("/t/next".parse().unwrap(), NewMessage::of("x")));
     let mut settlements = [Settlement {
         hand: 1,
-        word: Word::DoneWith(effects),
+        word: WorkerResult::DoneWith(effects),
     }];
     handling.continue_in_follow_ups(&mut settlements);
-    let Word::DoneWith(effects) = &settlements[0].word else {
+    let WorkerResult::DoneWith(effects) = &settlements[0].word else {
         panic!("no effects")
     };
     assert_eq!(effects.follow_ups[0].message.headers, hands[0].headers);
 }
 
-fn hand(number: u64, header: &str) -> Hand {
-    Hand {
+fn hand(number: u64, header: &str) -> DeliveredMessage {
+    DeliveredMessage {
         number,
         worker: "/t/fed".parse().unwrap(),
         incarnation: Incarnation(3),

@@ -24,7 +24,7 @@ fields! {
     4 NodesTooOld: Detail since 4, "the nodes that are too old for a request";
 
     // Supervision: 20 to 39.
-    20 Handover: Detail since 4, "the order of removed and added children";
+    20 SpecSwitch: Detail since 4, "the order of removed and added children";
     21 WaitsFor: Detail since 4, "what a changed child waits for";
     22 RunStop: Detail since 4, "the changed stop signal and grace period of a run";
     23 EndingStop: Detail since 4, "the signal and grace period of a stop";
@@ -48,10 +48,10 @@ fields! {
     67 Searcher: Detail since 7, "the worker that searches for a poison message";
     68 NextLastAttempt: Detail since 7, "the time of the next last attempt at a sick worker";
     69 MessageSuspicion: Detail since 7, "the part of a message in a crash";
-    70 WorkerSetbacks: Detail since 7, "the failures and crashes of a worker";
+    70 WorkerFaults: Detail since 7, "the failures and crashes of a worker";
     71 WorkerQuiet: Detail since 7, "the test of a worker without messages";
     72 RunHasHandled: Detail since 7, "whether a run has handled a message";
-    73 DeliveryIsProbe: Detail since 7, "a delivery that only tests its node";
+    73 DeliveryIsNodeCheck: Detail since 7, "a delivery that only tests its node";
     74 FreeRestarts: Detail since 7, "the restarts that no budget paid for";
 
     // Logs: 80 to 99.
@@ -275,7 +275,7 @@ fields! {
     973 AcceptClientErrors: Demand since 9, "the key ready.accept_4xx";
 
     // Good specs: 980 to 989.
-    980 SpecTrial: Detail since 9, "whether a spec has worked";
+    980 SpecWatch: Detail since 9, "whether a spec has worked";
 
     // Health: 990 to 999.
     990 RepairedAt: Detail since 9, "the time of a member's last repair";

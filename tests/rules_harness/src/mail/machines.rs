@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::{Incarnation, Path};
-use pando_protocol::mail::{Hand, Payload, Readiness, Settlement, Word};
+use pando_protocol::mail::{DeliveredMessage, Payload, Readiness, Settlement, WorkerResult};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::Signal;
 use pando_supervision::desired::Local;
@@ -178,16 +178,16 @@ impl Machine {
     }
 
     /// The runner hears of hands.
-    pub fn take(&mut self, hands: Vec<Hand>, starts: bool) {
+    pub fn take(&mut self, hands: Vec<DeliveredMessage>, starts: bool) {
         for hand in hands {
             self.seen = self.seen.max(hand.number);
             let Some(worker) = self.workers.get_mut(&hand.incarnation) else {
                 continue;
             };
-            if hand.is_probe() {
+            if hand.is_node_check() {
                 self.runner.say(Observation::Settled(vec![Settlement {
                     hand: hand.number,
-                    word: Word::Untouched,
+                    word: WorkerResult::Untouched,
                 }]));
             } else {
                 worker.holds.insert(hand.number, (Kind::of(&hand.payload), !starts));
@@ -232,7 +232,7 @@ impl Machine {
                 .into_iter()
                 .map(|hand| Settlement {
                     hand,
-                    word: Word::Untouched,
+                    word: WorkerResult::Untouched,
                 })
                 .collect();
             self.runner.say(Observation::Settled(untouched));
@@ -270,18 +270,18 @@ impl Machine {
         let kind = if health.fixed { Kind::Good } else { kind };
         let error = || "it went wrong".to_owned();
         let word = match kind {
-            Kind::Good => Word::Done {
+            Kind::Good => WorkerResult::Done {
                 reply: rng.once_in(2).then(|| Payload::from("reply")),
             },
-            Kind::Returned if rng.once_in(2) => Word::Returned,
-            Kind::Returned => Word::Done { reply: None },
-            Kind::Fails if rng.once_in(5) => Word::RetryAfter {
+            Kind::Returned if rng.once_in(2) => WorkerResult::Returned,
+            Kind::Returned => WorkerResult::Done { reply: None },
+            Kind::Fails if rng.once_in(5) => WorkerResult::RetryAfter {
                 error: error(),
                 after: Duration::from_millis(50),
             },
-            Kind::Fails if rng.once_in(8) => Word::Hung { error: error() },
-            Kind::Fails => Word::Failed { error: error() },
-            Kind::Rejected => Word::Rejected { error: error() },
+            Kind::Fails if rng.once_in(8) => WorkerResult::Hung { error: error() },
+            Kind::Fails => WorkerResult::Failed { error: error() },
+            Kind::Rejected => WorkerResult::Rejected { error: error() },
             Kind::Poison | Kind::Unreadable => {
                 let how = if rng.once_in(2) {
                     ExitHow::Signal(Signal(9))

@@ -54,7 +54,7 @@ struct Entry {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Place {
     Waiting,
-    Held(Hand),
+    Held(DeliveredMessage),
     Done,
     Dead(DeathKind),
     Purged,
@@ -72,7 +72,7 @@ impl Entry {
 
 /// Which hand, of which session.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Hand {
+struct DeliveredMessage {
     node: NodeName,
     session: SessionId,
     number: u64,
@@ -301,14 +301,14 @@ fn is_dead(entry: &Entry) -> bool {
 }
 
 /// Every hand of a mailbox in the state, by message.
-fn hands(cluster: &Cluster, of: Option<&Path>) -> Vec<(u64, Hand)> {
-    let of_session = |node: &NodeName, id: SessionId, session: &Session| -> Vec<(u64, Hand)> {
+fn hands(cluster: &Cluster, of: Option<&Path>) -> Vec<(u64, DeliveredMessage)> {
+    let of_session = |node: &NodeName, id: SessionId, session: &Session| -> Vec<(u64, DeliveredMessage)> {
         let held = session.deliveries.iter().filter(|(_, held)| Some(&held.mailbox) == of);
         let hand = |(number, held): (&u64, &pando_supervision::mail::Delivery)| {
             let (worker, incarnation) = (held.worker.clone(), held.incarnation);
             (
                 held.message,
-                Hand {
+                DeliveredMessage {
                     node: node.clone(),
                     session: id,
                     number: *number,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::{NodeName, Path};
-use pando_protocol::mail::{MailboxRow, Settlement, Word};
+use pando_protocol::mail::{MailboxRow, Settlement, WorkerResult};
 use pando_protocol::message::{Change, MailChanged};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::session::Observation;
@@ -136,7 +136,7 @@ impl Story {
     }
 
     /// Whoever holds a message says this of it.
-    pub fn say(&mut self, number: u64, word: Word) {
+    pub fn say(&mut self, number: u64, word: WorkerResult) {
         let index = self
             .holder(number)
             .unwrap_or_else(|| panic!("nobody holds {number}: {:?}", self.row()));
@@ -153,7 +153,7 @@ impl Story {
 
     /// A message is handled.
     pub fn done(&mut self, number: u64) {
-        self.say(number, Word::Done { reply: None });
+        self.say(number, WorkerResult::Done { reply: None });
     }
 
     /// All that is handed out is handled, until nothing is.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pando_protocol::cause::ExitHow;
 use pando_protocol::ids::{Incarnation, NodeName, Path};
-use pando_protocol::mail::{NewMessage, Settlement, Word};
+use pando_protocol::mail::{NewMessage, Settlement, WorkerResult};
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Signal, TreeSpec};
@@ -249,11 +249,11 @@ impl Application {
         let runner = sim.runners.get_mut(node).expect("it is known");
         let session = runner.session.and_then(|id| sim.cluster.session(node, id));
         let word = if session.is_some_and(|session| session.deliveries[&hand].is_node_check) {
-            Word::Untouched
+            WorkerResult::Untouched
         } else if self.begun.insert((incarnation, hand)) {
             return;
         } else {
-            Word::Done { reply: None }
+            WorkerResult::Done { reply: None }
         };
         runner.say(Observation::Settled(vec![Settlement { hand, word }]));
     }

@@ -6,7 +6,7 @@ use pando_protocol::added::OLDEST_LIVE_RULES;
 use pando_protocol::backup::RestoreAction;
 use pando_protocol::deploy::PlannedChange;
 use pando_protocol::job::JobAction;
-use pando_protocol::mail::{MAX_MAIL_BYTES, NewMessage, Settlement, Word};
+use pando_protocol::mail::{MAX_MAIL_BYTES, NewMessage, Settlement, WorkerResult};
 use pando_protocol::message::Change;
 use pando_protocol::operation::Operation;
 use pando_protocol::session::Observation;
@@ -141,8 +141,12 @@ fn of_observation(observation: &Observation) -> u32 {
 
 fn of_result(result: &Settlement) -> u32 {
     match result.word {
-        Word::Done { .. } | Word::Failed { .. } | Word::Rejected { .. } | Word::Returned | Word::Untouched => 2,
-        Word::DoneWith(_) | Word::RetryAfter { .. } => 7,
-        Word::Hung { .. } => 8,
+        WorkerResult::Done { .. }
+        | WorkerResult::Failed { .. }
+        | WorkerResult::Rejected { .. }
+        | WorkerResult::Returned
+        | WorkerResult::Untouched => 2,
+        WorkerResult::DoneWith(_) | WorkerResult::RetryAfter { .. } => 7,
+        WorkerResult::Hung { .. } => 8,
     }
 }

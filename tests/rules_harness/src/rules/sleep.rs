@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_protocol::ids::NodeName;
-use pando_protocol::mail::{NewMessage, Settlement, Word};
+use pando_protocol::mail::{NewMessage, Settlement, WorkerResult};
 use pando_protocol::message::Change;
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{Pool, Restart, SleepSpec, Strategy, SupervisorSpec, Work};
@@ -70,9 +70,9 @@ pub(super) fn handle_all(sim: &mut Sim, node: &NodeName) {
     let results = Vec::from_iter(held.map(|(hand, delivery)| Settlement {
         hand: *hand,
         word: if delivery.is_node_check {
-            Word::Untouched
+            WorkerResult::Untouched
         } else {
-            Word::Done { reply: None }
+            WorkerResult::Done { reply: None }
         },
     }));
     if !results.is_empty() {
@@ -91,9 +91,9 @@ pub(super) fn pass_mail(rng: &mut SeededRng, sim: &mut Sim) -> Result<(), String
     }
     if let Some((node, hand, is_node_check)) = rng.pick(&held).cloned().filter(|_| !rng.once_in(6)) {
         let word = match rng.below(6) {
-            _ if is_node_check => Word::Untouched,
-            0 => Word::Failed { error: "no".into() },
-            _ => Word::Done { reply: None },
+            _ if is_node_check => WorkerResult::Untouched,
+            0 => WorkerResult::Failed { error: "no".into() },
+            _ => WorkerResult::Done { reply: None },
         };
         let runner = sim.runners.get_mut(&node).expect("it is known");
         runner.say(Observation::Settled(vec![Settlement { hand, word }]));

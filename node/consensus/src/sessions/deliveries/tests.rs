@@ -1,7 +1,7 @@
 //! Tests of how the leader sends the messages of mailboxes to a runner.
 
 use pando_protocol::ids::ClientId;
-use pando_protocol::mail::{NewMessage, Readiness, Requester, Settlement, Word};
+use pando_protocol::mail::{NewMessage, Readiness, Requester, Settlement, WorkerResult};
 use pando_protocol::message::{Change, Write};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{
@@ -119,14 +119,14 @@ fn a_runner_gets_each_missing_delivery_once_and_waiting_ones_share_a_message() {
                 .await
                 .expect("silent");
             match message {
-                Some(LeaderWord::Hands { session: of, hands }) if of == session => {
+                Some(LeaderMessage::Deliveries { session: of, hands }) if of == session => {
                     hands.into_iter().map(|hand| hand.number).collect::<Vec<_>>()
                 }
                 other => panic!("{other:?} instead of messages"),
             }
         };
         to_leader
-            .send(RunnerWord::Holds {
+            .send(RunnerMessage::Holds {
                 session,
                 hand: 1,
                 window: None,
@@ -140,7 +140,7 @@ fn a_runner_gets_each_missing_delivery_once_and_waiting_ones_share_a_message() {
         assert_eq!(next().await, [4, 5], "what came while that was not taken goes together");
         plane.lead_again();
         to_leader
-            .send(RunnerWord::Holds {
+            .send(RunnerMessage::Holds {
                 session,
                 hand: 1,
                 window: None,
@@ -174,7 +174,7 @@ fn deliveries_pause_at_the_byte_limit_of_the_runner_until_one_is_settled() {
         drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
         let mut sent = async || {
             let mut numbers = Vec::new();
-            while let Ok(Some(LeaderWord::Hands { hands, .. })) =
+            while let Ok(Some(LeaderMessage::Deliveries { hands, .. })) =
                 tokio::time::timeout(Duration::from_secs(1), from_leader.recv()).await
             {
                 numbers.extend(hands.iter().map(|hand| hand.number));
@@ -182,7 +182,7 @@ fn deliveries_pause_at_the_byte_limit_of_the_runner_until_one_is_settled() {
             numbers
         };
         to_leader
-            .send(RunnerWord::Holds {
+            .send(RunnerMessage::Holds {
                 session,
                 hand: 1,
                 window: Some(800_000),
@@ -192,7 +192,7 @@ fn deliveries_pause_at_the_byte_limit_of_the_runner_until_one_is_settled() {
         assert_eq!(sent().await, [2, 3], "the message from an earlier stream counts too");
         let observation = Observation::Settled(vec![Settlement {
             hand: 2,
-            word: Word::Done { reply: None },
+            word: WorkerResult::Done { reply: None },
         }]);
         plane
             .control
@@ -230,7 +230,7 @@ fn a_runner_that_supports_the_rules_version_is_told_that_version_once_before_its
                 .expect("silent")
         };
         to_leader
-            .send(RunnerWord::Holds {
+            .send(RunnerMessage::Holds {
                 session,
                 hand: 0,
                 window: None,
@@ -238,10 +238,10 @@ fn a_runner_that_supports_the_rules_version_is_told_that_version_once_before_its
             .await
             .unwrap();
         send(&plane, 2).await;
-        assert_eq!(next().await, Some(LeaderWord::Rules(RULES)));
-        assert!(matches!(next().await, Some(LeaderWord::Hands { .. })));
+        assert_eq!(next().await, Some(LeaderMessage::Rules(RULES)));
+        assert!(matches!(next().await, Some(LeaderMessage::Deliveries { .. })));
         send(&plane, 3).await;
-        assert!(matches!(next().await, Some(LeaderWord::Hands { .. })));
+        assert!(matches!(next().await, Some(LeaderMessage::Deliveries { .. })));
     });
 }
 
@@ -269,7 +269,7 @@ fn each_stream_names_a_cancelled_delivery_once_if_the_node_can_read_that() {
             let (to_leader, messages) = mpsc::channel(8);
             let (answer, mut from_leader) = mpsc::channel(1);
             drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
-            let holds = RunnerWord::Holds {
+            let holds = RunnerMessage::Holds {
                 session,
                 hand: 2,
                 window: Some(1),
@@ -280,7 +280,7 @@ fn each_stream_names_a_cancelled_delivery_once_if_the_node_can_read_that() {
                 sent.push(word);
             }
             let hands = vec![2];
-            assert_eq!(sent, vec![LeaderWord::Cancel { session, hands }; times]);
+            assert_eq!(sent, vec![LeaderMessage::Cancel { session, hands }; times]);
         }
     });
 }

@@ -12,7 +12,7 @@ use super::*;
 const BEAT: Duration = Duration::from_millis(200);
 
 /// Sends lease renewals (beats) for `session` during `time`, and returns the leader's answers.
-async fn beat(plane: &FakeControlPlane, session: SessionId, time: Duration) -> Vec<LeaderWord> {
+async fn beat(plane: &FakeControlPlane, session: SessionId, time: Duration) -> Vec<LeaderMessage> {
     let (answer, mut answers) = mpsc::channel(1_000);
     for number in 0..u64::try_from(time.as_millis() / BEAT.as_millis()).unwrap() {
         plane
@@ -65,7 +65,7 @@ fn no_beat_is_answered_without_a_proof_of_leadership_and_only_large_clusters_sen
             plane.lease_task.granted((node(), session)).await;
             assert_eq!(
                 beat(&plane, session, BEAT).await,
-                [LeaderWord::Answer { session, number: 0 }]
+                [LeaderMessage::Answer { session, number: 0 }]
             );
             assert_eq!(*plane.proofs.lock().unwrap(), [proof_kind]);
             plane.proves.store(false, Ordering::Relaxed);
@@ -98,7 +98,7 @@ fn only_a_proof_of_leadership_tells_a_runner_that_its_session_is_over() {
             "it may have been granted by a later leader"
         );
         plane.proves.store(true, Ordering::Relaxed);
-        let over = LeaderWord::Over { session: SessionId(77) };
+        let over = LeaderMessage::Over { session: SessionId(77) };
         assert_eq!(beat(&plane, SessionId(77), BEAT).await, [over]);
     });
 }

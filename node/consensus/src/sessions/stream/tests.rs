@@ -15,7 +15,7 @@ use super::super::fixture::{FakeControlPlane, node, request, simulated};
 use super::*;
 
 /// Opens the stream of a node that knows these rules. It passes on all messages of the leader but its settings.
-async fn connect(plane: &FakeControlPlane, rules: u32) -> (mpsc::Sender<RunnerWord>, mpsc::Receiver<LeaderWord>) {
+async fn connect(plane: &FakeControlPlane, rules: u32) -> (mpsc::Sender<RunnerMessage>, mpsc::Receiver<LeaderMessage>) {
     let (to_leader, messages) = mpsc::channel(64);
     let (outgoing, mut all) = mpsc::channel(64);
     let (passed_on, from_leader) = mpsc::channel(64);
@@ -31,10 +31,10 @@ async fn connect(plane: &FakeControlPlane, rules: u32) -> (mpsc::Sender<RunnerWo
         while let Some(message) = all.recv().await {
             let is_setting = matches!(
                 message,
-                LeaderWord::Rules(_)
-                    | LeaderWord::LeaseAdvice { .. }
-                    | LeaderWord::Finishing { .. }
-                    | LeaderWord::Routing(_)
+                LeaderMessage::Rules(_)
+                    | LeaderMessage::LeaseAdvice { .. }
+                    | LeaderMessage::Finishing { .. }
+                    | LeaderMessage::Routing(_)
             );
             if !is_setting {
                 _ = passed_on.send(message).await;
@@ -46,13 +46,13 @@ async fn connect(plane: &FakeControlPlane, rules: u32) -> (mpsc::Sender<RunnerWo
         rules,
         enforces: None,
     };
-    to_leader.send(RunnerWord::Build(build)).await.unwrap();
+    to_leader.send(RunnerMessage::Build(build)).await.unwrap();
     (to_leader, from_leader)
 }
 
 struct Runner {
-    to_leader: mpsc::Sender<RunnerWord>,
-    from_leader: mpsc::Receiver<LeaderWord>,
+    to_leader: mpsc::Sender<RunnerMessage>,
+    from_leader: mpsc::Receiver<LeaderMessage>,
     session: SessionId,
 }
 
@@ -66,12 +66,12 @@ impl Runner {
             from_leader,
             session: SessionId(0),
         };
-        runner.to_leader.send(RunnerWord::Ask(request(1))).await.unwrap();
-        let LeaderWord::Granted { nonce: 1, session } = runner.receive().await else {
+        runner.to_leader.send(RunnerMessage::Ask(request(1))).await.unwrap();
+        let LeaderMessage::Granted { nonce: 1, session } = runner.receive().await else {
             panic!("not granted")
         };
         runner.session = session;
-        assert!(matches!(runner.receive().await, LeaderWord::Desired(desired) if desired.run.is_empty()));
+        assert!(matches!(runner.receive().await, LeaderMessage::Desired(desired) if desired.run.is_empty()));
         let change = Change::Apply(one_child());
         let write = Write {
             client: ClientId(1),
@@ -81,14 +81,14 @@ impl Runner {
             by: None,
         };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
-        let LeaderWord::Changes(DesiredChanges { changed: desired, .. }) = runner.receive().await else {
+        let LeaderMessage::Changes(DesiredChanges { changed: desired, .. }) = runner.receive().await else {
             panic!("not told")
         };
         assert_eq!(desired.run.len(), 1);
         (runner, desired)
     }
 
-    async fn receive(&mut self) -> LeaderWord {
+    async fn receive(&mut self) -> LeaderMessage {
         tokio::time::timeout(Duration::from_secs(60), self.from_leader.recv())
             .await
             .expect("silent")
@@ -97,7 +97,7 @@ impl Runner {
 
     async fn observe(&self, number: u64, observation: Observation) {
         self.to_leader
-            .send(RunnerWord::Observe {
+            .send(RunnerMessage::Observe {
                 session: self.session,
                 number,
                 observation,
@@ -155,13 +155,13 @@ fn the_new_desired_state_is_sent_before_the_confirmation_of_an_observation() {
         let plane = FakeControlPlane::start();
         let (mut runner, first) = Runner::start(&plane).await;
         runner.observe(1, exited(&first)).await;
-        let LeaderWord::Desired(next) = runner.receive().await else {
+        let LeaderMessage::Desired(next) = runner.receive().await else {
             panic!("not told what to run next")
         };
         assert!(next.run[0].incarnation > first.run[0].incarnation);
         assert_eq!(
             runner.receive().await,
-            LeaderWord::Applied {
+            LeaderMessage::Applied {
                 session: runner.session,
                 through: 1
             }
@@ -178,7 +178,7 @@ fn an_observation_that_makes_the_rules_panic_does_not_block_later_ones() {
         runner.observe(1, exited(&first)).await;
         assert_eq!(
             runner.receive().await,
-            LeaderWord::Applied {
+            LeaderMessage::Applied {
                 session: runner.session,
                 through: 1
             }
@@ -198,7 +198,7 @@ fn an_observation_that_makes_the_rules_panic_does_not_block_later_ones() {
             .await;
         assert_eq!(
             runner.receive().await,
-            LeaderWord::Applied {
+            LeaderMessage::Applied {
                 session: runner.session,
                 through: 2
             }
@@ -213,20 +213,20 @@ fn a_leader_without_a_majority_queues_no_session_grants_and_later_grants_only_th
         plane.proves.store(false, Ordering::Relaxed);
         let (to_leader, mut from_leader) = connect(&plane, RULES).await;
         for nonce in 1..=20 {
-            to_leader.send(RunnerWord::Ask(request(nonce))).await.unwrap();
+            to_leader.send(RunnerMessage::Ask(request(nonce))).await.unwrap();
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(plane.grants_proposed(), [0; 0]);
         plane.proves.store(true, Ordering::Relaxed);
         // Two requests for a session arrive before the leader has confirmed its leadership, so only the second is
         // granted.
-        to_leader.send(RunnerWord::Ask(request(21))).await.unwrap();
-        to_leader.send(RunnerWord::Ask(request(22))).await.unwrap();
+        to_leader.send(RunnerMessage::Ask(request(21))).await.unwrap();
+        to_leader.send(RunnerMessage::Ask(request(22))).await.unwrap();
         let received = tokio::time::timeout(Duration::from_secs(60), from_leader.recv())
             .await
             .expect("silent");
         assert!(
-            matches!(received, Some(LeaderWord::Granted { nonce: 22, .. })),
+            matches!(received, Some(LeaderMessage::Granted { nonce: 22, .. })),
             "{received:?}"
         );
         assert_eq!(plane.grants_proposed(), [22]);
@@ -238,7 +238,7 @@ fn a_session_request_received_in_one_leader_term_is_not_granted_in_a_later_term(
     simulated(async {
         let plane = FakeControlPlane::start();
         let (to_leader, _hear) = connect(&plane, RULES).await;
-        to_leader.send(RunnerWord::Ask(request(1))).await.unwrap();
+        to_leader.send(RunnerMessage::Ask(request(1))).await.unwrap();
         tokio::time::sleep(Duration::from_millis(10)).await;
         plane.lead_again();
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -256,15 +256,15 @@ fn a_message_about_another_session_gets_the_desired_state_of_that_session() {
         let plane = FakeControlPlane::start();
         let (mut runner, first) = Runner::start(&plane).await;
         let second = plane.grant(2).await;
-        let holds = |session| RunnerWord::Holds {
+        let holds = |session| RunnerMessage::Holds {
             session,
             hand: 0,
             window: None,
         };
         runner.to_leader.send(holds(second)).await.unwrap();
-        assert!(matches!(runner.receive().await, LeaderWord::Desired(desired) if desired.session == second));
+        assert!(matches!(runner.receive().await, LeaderMessage::Desired(desired) if desired.session == second));
         runner.to_leader.send(holds(first.session)).await.unwrap();
-        assert_eq!(runner.receive().await, LeaderWord::Desired(first));
+        assert_eq!(runner.receive().await, LeaderMessage::Desired(first));
     });
 }
 
@@ -281,7 +281,7 @@ fn a_repeated_observation_is_proposed_again_only_after_it_has_failed() {
             pid: 5,
             is_ready: false,
         };
-        let applied = |through| LeaderWord::Applied {
+        let applied = |through| LeaderMessage::Applied {
             session: first.session,
             through,
         };
@@ -332,12 +332,12 @@ fn settlements_wait_for_their_budget_and_the_desired_state_is_sent_meanwhile() {
             by: None,
         };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
-        assert!(matches!(runner.receive().await, LeaderWord::Desired(_)));
+        assert!(matches!(runner.receive().await, LeaderMessage::Desired(_)));
         assert_eq!(plane.observations_proposed(), [0; 0]);
         drop(permit);
         assert_eq!(
             runner.receive().await,
-            LeaderWord::Applied {
+            LeaderMessage::Applied {
                 session: runner.session,
                 through: 1
             }
@@ -359,13 +359,13 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
                 .lease_task
                 .beat((node(), first.session), number, Duration::ZERO, answers.clone());
             to_leader
-                .send(RunnerWord::Ask(request(100 + number / 5)))
+                .send(RunnerMessage::Ask(request(100 + number / 5)))
                 .await
                 .unwrap();
             tokio::time::sleep(BEAT).await;
             while let Ok(message) = from_leader.try_recv() {
                 assert!(
-                    matches!(&message, LeaderWord::Refused { why, .. } | LeaderWord::Twin { why } if why.contains("another process runs as n1")),
+                    matches!(&message, LeaderMessage::Refused { why, .. } | LeaderMessage::Twin { why } if why.contains("another process runs as n1")),
                     "{message:?}"
                 );
                 refused += 1;
@@ -377,7 +377,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_lives_and_granted_o
         );
         assert_eq!(plane.grants_proposed(), [1]);
         for _ in 0..4 {
-            to_leader.send(RunnerWord::Ask(request(200))).await.unwrap();
+            to_leader.send(RunnerMessage::Ask(request(200))).await.unwrap();
             tokio::time::sleep(BEAT).await;
         }
         let granted = plane.grants_proposed();
@@ -396,14 +396,14 @@ fn a_restarted_node_is_not_refused_as_a_duplicate_because_a_stalled_leader_exten
         let _dead = Runner::start(&plane).await;
         let (to_leader, mut from_leader) = connect(&plane, RULES).await;
         for _ in 0..3 {
-            to_leader.send(RunnerWord::Ask(request(100))).await.unwrap();
+            to_leader.send(RunnerMessage::Ask(request(100))).await.unwrap();
             tokio::time::sleep(Duration::from_millis(100)).await;
             // Move the clock forward without running any task, to simulate a leader that stalls on an overloaded
             // machine.
             tokio::time::advance(plane.lease_task.lease / 2).await;
         }
         while let Ok(message) = from_leader.try_recv() {
-            assert!(!matches!(message, LeaderWord::Refused { .. }), "{message:?}");
+            assert!(!matches!(message, LeaderMessage::Refused { .. }), "{message:?}");
         }
     });
 }
@@ -413,10 +413,10 @@ fn a_node_of_a_release_before_the_previous_one_gets_no_session_and_is_told_what_
     simulated(async {
         let plane = FakeControlPlane::start();
         let (to_leader, mut from_leader) = connect(&plane, OLDEST_LIVE_RULES - 1).await;
-        to_leader.send(RunnerWord::Ask(request(1))).await.unwrap();
+        to_leader.send(RunnerMessage::Ask(request(1))).await.unwrap();
         let answer = from_leader.recv().await;
         assert!(
-            matches!(&answer, Some(LeaderWord::Refused { why, .. }) if why.contains("install the cluster's release")),
+            matches!(&answer, Some(LeaderMessage::Refused { why, .. }) if why.contains("install the cluster's release")),
             "{answer:?}"
         );
         assert_eq!(plane.grants_proposed(), [0; 0]);

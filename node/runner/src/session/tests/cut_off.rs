@@ -82,7 +82,7 @@ impl World {
         self.pass(BEAT).await;
         self.grant(SECOND).await;
         let observed = |message| {
-            if let RunnerWord::Observe { observation, .. } = message {
+            if let RunnerMessage::Observe { observation, .. } = message {
                 Some(observation)
             } else {
                 None

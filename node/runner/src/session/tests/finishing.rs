@@ -7,7 +7,9 @@ const LIMIT: Duration = Duration::from_secs(600);
 async fn list(world: &World, index: u64, runs: &[u64]) {
     let runs = runs.iter().map(|run| (Incarnation(*run), LIMIT)).collect();
     let session = FIRST;
-    world.leader_sends(LeaderWord::Finishing { session, index, runs }).await;
+    world
+        .leader_sends(LeaderMessage::Finishing { session, index, runs })
+        .await;
 }
 
 /// Run 1 is finishing, and run 2 was stopped at once.

@@ -13,7 +13,7 @@ fn a_node_exits_if_the_leader_has_lost_an_observation_that_was_confirmed_earlier
         world.applied(FIRST, 1).await;
         // This answer may be older than the confirmation.
         world
-            .leader_sends(LeaderWord::Lacks {
+            .leader_sends(LeaderMessage::Lacks {
                 session: FIRST,
                 refused: 2,
                 expected: 1,
@@ -23,7 +23,7 @@ fn a_node_exits_if_the_leader_has_lost_an_observation_that_was_confirmed_earlier
         assert!(!world.running.as_ref().unwrap().is_finished());
         world.happens(exited(1)).await;
         world
-            .leader_sends(LeaderWord::Lacks {
+            .leader_sends(LeaderMessage::Lacks {
                 session: FIRST,
                 refused: 3,
                 expected: 1,
@@ -40,8 +40,8 @@ fn a_node_ends_if_a_leader_with_an_older_log_keeps_renewing_its_lease() {
         world.desire(FIRST, 4, vec![], vec![]).await;
         let mut renewals = 0;
         while let Some(message) = world.messages.recv().await {
-            if let RunnerWord::Beat { session, number, .. } = message {
-                world.leader_sends(LeaderWord::Answer { session, number }).await;
+            if let RunnerMessage::Beat { session, number, .. } = message {
+                world.leader_sends(LeaderMessage::Answer { session, number }).await;
                 renewals += 1;
                 assert!(renewals < 20, "the node goes on");
             }
@@ -68,7 +68,7 @@ fn an_outdated_desired_state_from_a_former_leader_does_not_stop_the_node_if_that
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         let former: NodeName = "n8".parse().unwrap();
-        let old = LeaderWord::Desired(Desired {
+        let old = LeaderMessage::Desired(Desired {
             session: FIRST,
             index: 4,
             run: vec![],
@@ -83,7 +83,7 @@ fn an_outdated_desired_state_from_a_former_leader_does_not_stop_the_node_if_that
         let (session, number) = world.next_beat().await;
         world
             .from_voters
-            .send(VoterEvent::Message(former, LeaderWord::Answer { session, number }))
+            .send(VoterEvent::Message(former, LeaderMessage::Answer { session, number }))
             .await
             .unwrap();
         tokio::time::sleep(BEAT).await;

@@ -40,7 +40,7 @@ fn a_disconnected_node_with_a_hung_guard_fences_before_its_lease_ends_at_every_a
             world.grant(FIRST).await;
             world.pass(beat * 2).await;
             let (session, number) = world.next_beat().await;
-            world.leader_sends(LeaderWord::Answer { session, number }).await;
+            world.leader_sends(LeaderMessage::Answer { session, number }).await;
             world.answers = false;
             world.pass(Duration::from_millis(1)).await;
             world.guard_does(Guard::Hangs);
@@ -77,7 +77,7 @@ fn a_guard_that_hangs_for_good_is_killed_and_the_node_ends_once_all_is_gone() {
 fn from_rules_version_8_a_start_that_waits_for_a_late_guard_is_returned_to_the_leader() {
     for (rules, is_given_back) in [(7, false), (8, true)] {
         simulate(Guard::Works, async |world| {
-            world.leader_sends(LeaderWord::Rules(rules)).await;
+            world.leader_sends(LeaderMessage::Rules(rules)).await;
             world.runs(&[1]).await;
             world.pass(LEASE).await;
             world.guard_does(Guard::Hangs);
@@ -105,7 +105,7 @@ fn from_rules_version_8_a_start_that_waits_for_a_late_guard_is_returned_to_the_l
 fn from_rules_version_8_a_start_whose_reaper_is_too_late_is_returned_to_the_leader() {
     for (rules, is_given_back) in [(7, false), (8, true)] {
         simulate(Guard::Works, async |world| {
-            world.leader_sends(LeaderWord::Rules(rules)).await;
+            world.leader_sends(LeaderMessage::Rules(rules)).await;
             world.runs(&[1]).await;
             let incarnation = Incarnation(1);
             let run = pando_node_guard::messages::RunId { incarnation, probe: 0 };

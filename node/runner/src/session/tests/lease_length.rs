@@ -5,8 +5,8 @@ use super::*;
 const GROWN: Duration = Duration::from_secs(10);
 
 async fn advise(world: &World, index: u64, lease: Duration) {
-    world.leader_sends(LeaderWord::Rules(pando_supervision::RULES)).await;
-    world.leader_sends(LeaderWord::LeaseAdvice { index, lease }).await;
+    world.leader_sends(LeaderMessage::Rules(pando_supervision::RULES)).await;
+    world.leader_sends(LeaderMessage::LeaseAdvice { index, lease }).await;
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn a_lengthened_lease_has_fewer_beats_and_is_reported_as_shortened_only_once_it_
         advise(world, 7, GROWN).await;
         let nonce = world.asked().await.nonce;
         world
-            .leader_sends(LeaderWord::GrantedFor {
+            .leader_sends(LeaderMessage::GrantedFor {
                 nonce,
                 session: FIRST,
                 lease: GROWN,

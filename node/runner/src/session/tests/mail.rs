@@ -5,8 +5,8 @@ use pando_protocol::spec::MailboxSpec;
 
 use super::*;
 
-fn hands(numbers: &[u64]) -> Vec<Hand> {
-    let hand = |number: &u64| Hand {
+fn hands(numbers: &[u64]) -> Vec<DeliveredMessage> {
+    let hand = |number: &u64| DeliveredMessage {
         number: *number,
         worker: path(),
         incarnation: Incarnation(1),
@@ -23,7 +23,7 @@ fn hands(numbers: &[u64]) -> Vec<Hand> {
 fn done(hand: u64) -> Settlement {
     Settlement {
         hand,
-        word: Word::Done { reply: None },
+        word: WorkerResult::Done { reply: None },
     }
 }
 
@@ -39,7 +39,7 @@ fn settled(hands: &[u64]) -> Observation {
 }
 
 fn with_reply(hand: u64, bytes: usize) -> ChildEvent {
-    let message = Word::Done {
+    let message = WorkerResult::Done {
         reply: Some(vec![b'x'; bytes].into()),
     };
     ChildEvent::Settled {
@@ -54,14 +54,14 @@ fn deliveries_are_passed_on_once_even_if_a_new_leader_repeats_them() {
         world.runs(&[1]).await;
         for numbers in [&[1, 2][..], &[1, 2, 3], &[2], &[5]] {
             world
-                .leader_sends(LeaderWord::Hands {
+                .leader_sends(LeaderMessage::Deliveries {
                     session: FIRST,
                     hands: hands(numbers),
                 })
                 .await;
         }
         world
-            .leader_sends(LeaderWord::Hands {
+            .leader_sends(LeaderMessage::Deliveries {
                 session: SECOND,
                 hands: hands(&[9]),
             })
@@ -69,7 +69,11 @@ fn deliveries_are_passed_on_once_even_if_a_new_leader_repeats_them() {
         world.pass(BEAT).await;
         assert_eq!(
             world.orders(),
-            [Order::Hand(vec![1, 2]), Order::Hand(vec![3]), Order::Hand(vec![5])]
+            [
+                Order::Deliver(vec![1, 2]),
+                Order::Deliver(vec![3]),
+                Order::Deliver(vec![5])
+            ]
         );
     });
 }
@@ -97,7 +101,7 @@ fn a_new_session_numbers_its_deliveries_from_one() {
     simulate(Guard::Works, async |world| {
         world.grant(FIRST).await;
         world
-            .leader_sends(LeaderWord::Hands {
+            .leader_sends(LeaderMessage::Deliveries {
                 session: FIRST,
                 hands: hands(&[7]),
             })
@@ -106,7 +110,7 @@ fn a_new_session_numbers_its_deliveries_from_one() {
         world.happens(gone(FIRST)).await;
         world.grant(SECOND).await;
         world
-            .leader_sends(LeaderWord::Hands {
+            .leader_sends(LeaderMessage::Deliveries {
                 session: SECOND,
                 hands: hands(&[1]),
             })
@@ -115,9 +119,9 @@ fn a_new_session_numbers_its_deliveries_from_one() {
         let handed: Vec<_> = world
             .orders()
             .into_iter()
-            .filter(|order| matches!(order, Order::Hand(_)))
+            .filter(|order| matches!(order, Order::Deliver(_)))
             .collect();
-        assert_eq!(handed, [Order::Hand(vec![7]), Order::Hand(vec![1])]);
+        assert_eq!(handed, [Order::Deliver(vec![7]), Order::Deliver(vec![1])]);
     });
 }
 
@@ -159,7 +163,7 @@ fn a_result_with_effects_becomes_a_failure_until_the_leader_announces_rules_vers
         let with_effects = |hand| {
             vec![Settlement {
                 hand,
-                word: Word::DoneWith(Box::default()),
+                word: WorkerResult::DoneWith(Box::default()),
             }]
         };
         world
@@ -172,11 +176,11 @@ fn a_result_with_effects_becomes_a_failure_until_the_leader_announces_rules_vers
             panic!("no settlements")
         };
         assert!(
-            matches!(&batch[0].word, Word::Failed { error } if error.contains("upgrade")),
+            matches!(&batch[0].word, WorkerResult::Failed { error } if error.contains("upgrade")),
             "{batch:?}"
         );
         world.applied(FIRST, 1).await;
-        world.leader_sends(LeaderWord::Rules(7)).await;
+        world.leader_sends(LeaderMessage::Rules(7)).await;
         world.pass(BEAT / 4).await;
         world
             .happens(ChildEvent::Settled {
@@ -350,7 +354,7 @@ fn only_the_leader_gets_observations_until_it_falls_silent_and_then_all_voters_g
         assert_eq!(at_follower(world), BTreeSet::from([2]), "the exit");
         let connected = VoterEvent::Message(
             "n8".parse().unwrap(),
-            LeaderWord::Answer {
+            LeaderMessage::Answer {
                 session: FIRST,
                 number: 1,
             },
@@ -370,7 +374,7 @@ fn a_leader_that_answers_late_remains_the_only_voter_that_gets_beats() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
         let number = |message| {
-            if let RunnerWord::Beat { number, .. } = message {
+            if let RunnerMessage::Beat { number, .. } = message {
                 Some(number)
             } else {
                 None
@@ -383,7 +387,7 @@ fn a_leader_that_answers_late_remains_the_only_voter_that_gets_beats() {
                 .find_map(number)
                 .unwrap();
             world
-                .leader_sends(LeaderWord::Answer {
+                .leader_sends(LeaderMessage::Answer {
                     session: FIRST,
                     number: oldest,
                 })
@@ -414,7 +418,7 @@ fn all_voters_get_observations_at_once_while_the_leader_is_silent() {
 fn a_late_confirmation_from_a_former_leader_does_not_make_it_the_leader_again() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
-        let answer = LeaderWord::Answer {
+        let answer = LeaderMessage::Answer {
             session: FIRST,
             number: 1,
         };
@@ -437,9 +441,9 @@ fn at_follower(world: &mut World) -> BTreeSet<u64> {
     numbers(std::iter::from_fn(|| world.at_follower.try_recv().ok()))
 }
 
-fn numbers(messages: impl IntoIterator<Item = RunnerWord>) -> BTreeSet<u64> {
+fn numbers(messages: impl IntoIterator<Item = RunnerMessage>) -> BTreeSet<u64> {
     let number = |message| {
-        if let RunnerWord::Observe { number, .. } = message {
+        if let RunnerMessage::Observe { number, .. } = message {
             Some(number)
         } else {
             None
@@ -456,7 +460,7 @@ fn an_observation_that_is_still_queued_for_a_voter_is_not_repeated() {
         tokio::time::sleep(BEAT * 5).await;
         let mut sent = 0;
         while let Ok(message) = world.messages.try_recv() {
-            sent += usize::from(matches!(message, RunnerWord::Observe { .. }));
+            sent += usize::from(matches!(message, RunnerMessage::Observe { .. }));
         }
         assert_eq!(sent, 1, "nothing was taken from its queue meanwhile");
     });

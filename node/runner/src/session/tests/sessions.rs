@@ -70,13 +70,14 @@ fn a_session_granted_after_a_long_wait_is_declined_if_no_beat_is_answered_and_it
     simulate(Guard::Works, async |world| {
         let first = world.asked().await;
         let asked = world.pass(LEASE * 3).await;
-        let is_newer = |message: &RunnerWord| matches!(message, RunnerWord::Ask(later) if later.nonce != first.nonce);
+        let is_newer =
+            |message: &RunnerMessage| matches!(message, RunnerMessage::Ask(later) if later.nonce != first.nonce);
         assert!(asked.iter().any(is_newer), "{asked:?}");
         world.answers = false;
         world.granted(&first, FIRST).await;
         let messages = world.pass(LEASE + BEAT * 2).await;
         world.answers = true;
-        let left = RunnerWord::Observe {
+        let left = RunnerMessage::Observe {
             session: FIRST,
             number: 1,
             observation: Observation::Left,
@@ -105,7 +106,7 @@ fn a_late_session_that_was_declined_gets_no_beat_if_it_is_granted_again() {
     simulate(Guard::Works, async |world| {
         let first = world.asked().await;
         let newer = |message| {
-            if let RunnerWord::Ask(later) = message {
+            if let RunnerMessage::Ask(later) = message {
                 (later.nonce != first.nonce).then_some(later)
             } else {
                 None
@@ -123,7 +124,7 @@ fn a_late_session_that_was_declined_gets_no_beat_if_it_is_granted_again() {
         world.over(FIRST).await;
         world.granted(&second, SECOND).await;
         let messages = world.pass(LEASE).await;
-        assert!(messages.contains(&RunnerWord::Observe {
+        assert!(messages.contains(&RunnerMessage::Observe {
             session: SECOND,
             number: 1,
             observation: Observation::Left
@@ -131,7 +132,7 @@ fn a_late_session_that_was_declined_gets_no_beat_if_it_is_granted_again() {
         assert!(
             !messages
                 .iter()
-                .any(|message| matches!(message, RunnerWord::Beat { session: SECOND, .. })),
+                .any(|message| matches!(message, RunnerMessage::Beat { session: SECOND, .. })),
             "{messages:?}"
         );
     });
@@ -160,7 +161,7 @@ fn the_other_voters_get_few_beats_until_the_leader_falls_silent() {
             world.pass(BEAT * beats).await;
             let mut received = 0;
             while let Ok(message) = world.at_follower.try_recv() {
-                received += u32::from(matches!(message, RunnerWord::Beat { .. }));
+                received += u32::from(matches!(message, RunnerMessage::Beat { .. }));
             }
             world.answers = false;
             received
@@ -193,10 +194,10 @@ fn a_restart_is_reported_with_the_next_observation_or_after_a_quarter_of_its_del
             if number == 1 {
                 world.happens(exited(number)).await;
                 let messages = world.pass(DELAY / 16).await;
-                let is_first = |message: &RunnerWord| {
+                let is_first = |message: &RunnerMessage| {
                     matches!(
                         message,
-                        RunnerWord::Observe {
+                        RunnerMessage::Observe {
                             number: 1,
                             observation: Observation::Started { .. },
                             ..
@@ -209,7 +210,7 @@ fn a_restart_is_reported_with_the_next_observation_or_after_a_quarter_of_its_del
         }
         let messages = world.pass(DELAY / 4).await;
         assert!(
-            matches!(messages[..], [RunnerWord::Observe { number: 3, .. }]),
+            matches!(messages[..], [RunnerMessage::Observe { number: 3, .. }]),
             "{messages:?}"
         );
     });

@@ -150,7 +150,7 @@ fn an_adoption_names_every_session_that_the_run_may_belong_to() {
         };
         let messages = world.pass(BEAT / 2).await;
         assert!(
-            messages.contains(&RunnerWord::Observe {
+            messages.contains(&RunnerMessage::Observe {
                 session: third,
                 number: 1,
                 observation: both
@@ -185,7 +185,7 @@ fn a_leaving_node_declines_a_session_that_is_granted_while_its_surviving_runs_st
         world.pass(BEAT).await;
         world.granted(&request, SECOND).await;
         let messages = world.pass(BEAT * 2).await;
-        let left = RunnerWord::Observe {
+        let left = RunnerMessage::Observe {
             session: SECOND,
             number: 1,
             observation: Observation::Left,

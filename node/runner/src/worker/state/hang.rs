@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pando_protocol::mail::{Readiness, Word};
+use pando_protocol::mail::{Readiness, WorkerResult};
 use tokio::time::Instant;
 
 use super::{Outputs, WorkerState};
@@ -29,15 +29,17 @@ pub(super) struct EndAfterHang {
 
 impl EndAfterHang {
     /// Takes the result of a delivery, and returns whether it must wait for the end of the worker.
-    pub fn keeps_back(&mut self, number: u64, outcome: &Word) -> bool {
+    pub fn keeps_back(&mut self, number: u64, outcome: &WorkerResult) -> bool {
         if !self.unreported.remove(&number) {
             return false;
         }
         let error = match outcome {
-            Word::Failed { error } | Word::RetryAfter { error, .. } | Word::Hung { error } => error.as_str(),
-            Word::Returned | Word::Untouched => "",
+            WorkerResult::Failed { error } | WorkerResult::RetryAfter { error, .. } | WorkerResult::Hung { error } => {
+                error.as_str()
+            }
+            WorkerResult::Returned | WorkerResult::Untouched => "",
             // The handler has finished just before the cancellation.
-            Word::Done { .. } | Word::DoneWith(_) | Word::Rejected { .. } => return false,
+            WorkerResult::Done { .. } | WorkerResult::DoneWith(_) | WorkerResult::Rejected { .. } => return false,
         };
         self.error_bytes += error.len();
         let kept = if self.error_bytes <= ERROR_BYTES { error } else { "" };

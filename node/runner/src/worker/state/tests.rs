@@ -51,8 +51,8 @@ fn starting(deliveries: &[u64]) -> Scene {
     ready(r#"{"type":"ready","starts":true}"#, deliveries)
 }
 
-fn hand(number: u64) -> Hand {
-    Hand {
+fn hand(number: u64) -> DeliveredMessage {
+    DeliveredMessage {
         number,
         worker: "/t/a".parse().unwrap(),
         incarnation: Incarnation(1),
@@ -68,7 +68,7 @@ fn hand(number: u64) -> Hand {
 fn done(number: u64) -> Settlement {
     Settlement {
         hand: number,
-        word: Word::Done { reply: None },
+        word: WorkerResult::Done { reply: None },
     }
 }
 
@@ -163,7 +163,7 @@ fn buffered_messages_are_returned_once_the_worker_has_become_slow() {
     };
     let untouched = |number| Settlement {
         hand: number,
-        word: Word::Untouched,
+        word: WorkerResult::Untouched,
     };
     assert_eq!(back(&mut scene), [untouched(3)]);
     // Finishing message 1 makes room for message 4 in the prefetch. So 4 stays although it is not written yet, and only
@@ -250,7 +250,7 @@ fn settlements_come_out_in_order_with_their_outcomes() {
         [
             settlement(
                 4,
-                Word::Done {
+                WorkerResult::Done {
                     reply: Some("yes".into())
                 }
             ),
@@ -258,12 +258,12 @@ fn settlements_come_out_in_order_with_their_outcomes() {
             done(2),
             settlement(
                 3,
-                Word::Failed {
+                WorkerResult::Failed {
                     error: "é".repeat(MAX_FAILURE / 2)
                 }
             ),
-            settlement(5, Word::Rejected { error: "never".into() }),
-            settlement(6, Word::Returned),
+            settlement(5, WorkerResult::Rejected { error: "never".into() }),
+            settlement(6, WorkerResult::Returned),
         ]
     );
     assert_eq!((scene.lines(), scene.state.remains()), (vec![], Remains::default()));
@@ -273,7 +273,7 @@ fn settlements_come_out_in_order_with_their_outcomes() {
 fn the_reply_of_a_worker_is_dropped_if_the_sender_did_not_ask_for_one() {
     let mut scene = starting(&[1]);
     let unasked = [2, 3]
-        .map(|number| Hand {
+        .map(|number| DeliveredMessage {
             asks: false,
             ..hand(number)
         })
@@ -283,7 +283,7 @@ fn the_reply_of_a_worker_is_dropped_if_the_sender_did_not_ask_for_one() {
     let of = |number: u64| format!(r#"{{"type":"done","id":"m{number}","reply":"yes"}}"#);
     let yes = Settlement {
         hand: 1,
-        word: Word::Done {
+        word: WorkerResult::Done {
             reply: Some("yes".into()),
         },
     };
@@ -295,7 +295,7 @@ fn the_reply_of_a_worker_is_dropped_if_the_sender_did_not_ask_for_one() {
 #[test]
 fn the_json_line_for_a_worker_has_key_and_state_as_top_level_fields_and_not_as_headers() {
     let mut scene = starting(&[]);
-    let mut keyed = Hand { asks: false, ..hand(1) };
+    let mut keyed = DeliveredMessage { asks: false, ..hand(1) };
     let mut marks = Marks::default();
     marks.key = Some("alice".into());
     marks.state = Some("7".into());
@@ -314,7 +314,7 @@ fn the_json_line_for_a_worker_has_key_and_state_as_top_level_fields_and_not_as_h
 fn a_result_drops_its_reply_if_nobody_asked_and_rejects_its_message_if_the_new_state_is_too_large() {
     let mut scene = starting(&[]);
     let keyed = |number| {
-        let mut hand = Hand {
+        let mut hand = DeliveredMessage {
             asks: number != 4,
             ..hand(number)
         };
@@ -330,7 +330,7 @@ fn a_result_drops_its_reply_if_nobody_asked_and_rejects_its_message_if_the_new_s
         let sent = outcome(&format!(
             r#"{{"type":"done","id":"{id}","reply":"yes","delete_state":true}}"#
         ));
-        let Word::DoneWith(effects) = sent else {
+        let WorkerResult::DoneWith(effects) = sent else {
             panic!("{sent:?}")
         };
         assert_eq!((&effects.reply, &effects.state), (&reply, &StateChange::Delete));
@@ -339,8 +339,8 @@ fn a_result_drops_its_reply_if_nobody_asked_and_rejects_its_message_if_the_new_s
         r#"{{"type":"done","id":"m2","state":"{}"}}"#,
         "x".repeat(MAX_STATE + 1)
     ));
-    assert!(matches!(large, Word::Rejected { error } if error.contains("the new state has")));
-    let later = Word::RetryAfter {
+    assert!(matches!(large, WorkerResult::Rejected { error } if error.contains("the new state has")));
+    let later = WorkerResult::RetryAfter {
         error: "busy".into(),
         after: LIMIT,
     };
@@ -368,12 +368,15 @@ fn unrelated_fields_named_state_or_send_in_a_done_line_are_ignored_if_the_messag
         r#""send":[{"mail":"a"},["b"]]"#,
     ];
     for (number, fields) in (1..).zip(own) {
-        assert_eq!(outcome(number, fields), Word::Done { reply: None }, "{fields}");
+        assert_eq!(outcome(number, fields), WorkerResult::Done { reply: None }, "{fields}");
     }
-    assert!(matches!(outcome(5, r#""send":[{"to":"/t/m"}]"#), Word::DoneWith(_)));
+    assert!(matches!(
+        outcome(5, r#""send":[{"to":"/t/m"}]"#),
+        WorkerResult::DoneWith(_)
+    ));
     assert!(matches!(
         outcome(6, r#""send":[{"to":"/t/m"},null]"#),
-        Word::Rejected { .. }
+        WorkerResult::Rejected { .. }
     ));
 }
 
@@ -575,7 +578,7 @@ fn a_progress_line_that_arrives_after_the_result_of_its_message_is_ignored() {
     scene.lines();
     scene.of("started", 1);
     scene.of("failed", 1);
-    let again = Hand {
+    let again = DeliveredMessage {
         id: "m1".into(),
         ..hand(2)
     };
@@ -669,7 +672,7 @@ fn a_stopping_worker_gets_one_stop_line_no_further_messages_and_no_timeouts() {
         scene.of("returned", 2).settlements,
         [Settlement {
             hand: 2,
-            word: Word::Returned
+            word: WorkerResult::Returned
         }]
     );
 }
@@ -679,7 +682,7 @@ fn the_write_buffer_stays_small_if_a_worker_does_not_read() {
     let mut scene = starting(&[]);
     let payload: Payload = vec![b'x'; 10_000].into();
     let deliveries = (1..=100)
-        .map(|number| Hand {
+        .map(|number| DeliveredMessage {
             payload: payload.clone(),
             ..hand(number)
         })
@@ -875,7 +878,10 @@ fn a_worker_that_can_cancel_is_killed_only_if_it_does_not_end_the_hung_handler()
     assert_eq!(scene.after(LIMIT), None);
     assert_eq!(scene.lines(), ["cancel m1", "cancel m2"]);
     let failed = scene.send(r#"{"type":"failed","id":"m1","error":"killed"}"#);
-    assert_eq!(failed.settlements[0].word, Word::Hung { error: "killed".into() });
+    assert_eq!(
+        failed.settlements[0].word,
+        WorkerResult::Hung { error: "killed".into() }
+    );
     assert_eq!(
         scene.after(LIMIT),
         Some(KillReason::Hung {
@@ -896,7 +902,7 @@ fn a_worker_that_becomes_sick_loses_the_messages_that_it_has_not_received() {
         untouched.extend(
             results
                 .iter()
-                .filter(|one| one.word == Word::Untouched)
+                .filter(|one| one.word == WorkerResult::Untouched)
                 .map(|one| one.hand),
         );
     }
@@ -931,7 +937,7 @@ fn with_a_retry_backoff_the_queued_messages_of_a_sick_worker_are_returned_once_u
                 results.extend(scene.send(&failed).settlements);
             }
         }
-        results.retain(|one| one.word == Word::Untouched);
+        results.retain(|one| one.word == WorkerResult::Untouched);
         assert_eq!(Vec::from_iter(results.iter().map(|one| one.hand)), expected);
     }
 }
@@ -944,7 +950,9 @@ fn only_a_worker_that_asks_learns_the_limits_of_its_mailbox() {
         (r#"{"own":1}"#, 3, ":30000}"),
     ] {
         let mut scene = ready(&format!(r#"{{"type":"ready","timeouts":true,"limits":{limits}}}"#), &[]);
-        scene.state.deliver(vec![Hand { attempt, ..hand(1) }], scene.now);
+        scene
+            .state
+            .deliver(vec![DeliveredMessage { attempt, ..hand(1) }], scene.now);
         let mut line = Vec::new();
         scene.state.write(&mut line);
         let line = String::from_utf8(line).unwrap();

@@ -50,7 +50,7 @@ pub struct Member {
     pub body: Body,
     /// Set while a spec change is unfinished for this member: it waits for removed members to end, or turns from a
     /// process into a pool or back.
-    #[serde(default, with = "added::Handover")]
+    #[serde(default, with = "added::SpecSwitch")]
     pub spec_switch: Option<SpecSwitch>,
     /// The number of ended runs, by finer categories than in `endings`.
     #[serde(default, with = "added::Exits")]

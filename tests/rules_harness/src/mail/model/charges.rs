@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pando_protocol::cause::{Exit, ExitHow};
 use pando_protocol::ids::{NodeName, Path, SessionId};
-use pando_protocol::mail::{DeathKind, Leftover, Word};
+use pando_protocol::mail::{DeathKind, Leftover, WorkerResult};
 use pando_supervision::Command;
 use pando_supervision::cluster::Run;
 use pando_supervision::mail::{Mailbox, Slowed, Suspicion};
@@ -21,7 +21,14 @@ impl MailboxModel {
         self.entries.get_mut(&number).expect("the model knows the message")
     }
 
-    pub(super) fn settle(&mut self, node: &NodeName, session: SessionId, hand: u64, word: &Word, step: Step<'_>) {
+    pub(super) fn settle(
+        &mut self,
+        node: &NodeName,
+        session: SessionId,
+        hand: u64,
+        word: &WorkerResult,
+        step: Step<'_>,
+    ) {
         let now = step.now();
         let is_it = |entry: &Entry| matches!(&entry.place, Place::Held(held) if (&held.node, held.session, held.number) == (node, session, hand));
         let Some(number) = self.all(is_it).first().copied() else {
@@ -30,12 +37,12 @@ impl MailboxModel {
         let Place::Held(held) = self.entry(number).place.clone() else {
             return;
         };
-        if *word != Word::Untouched {
+        if *word != WorkerResult::Untouched {
             let settled = self.settled.entry(held.incarnation).or_default();
             *settled = (settled.0 + 1, now);
             self.entry(number).last = Some(held.worker.clone());
         }
-        if !matches!(word, Word::Untouched | Word::Returned) {
+        if !matches!(word, WorkerResult::Untouched | WorkerResult::Returned) {
             self.handled.insert(held.incarnation);
         }
         let is_asked = step.before.run(&held.worker).is_some_and(|run| run.stopping.is_some())
@@ -44,27 +51,28 @@ impl MailboxModel {
                 .session(node, session)
                 .is_some_and(|session| session.leaving);
         match word {
-            Word::Done { .. } | Word::DoneWith(_) => {
+            WorkerResult::Done { .. } | WorkerResult::DoneWith(_) => {
                 self.end(number, Place::Done, now);
                 self.begin_afresh(&held.worker, "well again");
                 self.failed.clear();
                 self.worked.insert(held.incarnation, now);
                 (self.last_attempt_after_crash, self.attempts_after_crashes) = (None, 0);
             }
-            Word::Failed { .. } | Word::RetryAfter { .. } | Word::Hung { .. } => {
+            WorkerResult::Failed { .. } | WorkerResult::RetryAfter { .. } | WorkerResult::Hung { .. } => {
                 (self.entry(number).returns, self.entry(number).suspicion) = (0, Suspicion::None);
                 if !is_asked {
                     let entry = self.entry(number);
-                    let is_first = entry.charged == 0 && entry.life == 1 && !matches!(word, Word::RetryAfter { .. });
-                    let is_fatal_hang = matches!(word, Word::Hung { .. }) && self.spec.is_spent(1, 1);
+                    let is_first =
+                        entry.charged == 0 && entry.life == 1 && !matches!(word, WorkerResult::RetryAfter { .. });
+                    let is_fatal_hang = matches!(word, WorkerResult::Hung { .. }) && self.spec.is_spent(1, 1);
                     self.note_fault(&held.worker, number, is_first, is_fatal_hang);
                 }
-                self.charge(number, matches!(word, Word::Hung { .. }), now);
-                if matches!(word, Word::Hung { .. }) {
+                self.charge(number, matches!(word, WorkerResult::Hung { .. }), now);
+                if matches!(word, WorkerResult::Hung { .. }) {
                     self.entry(number).crashed_at = Some(now);
                     self.entry(number).delay = Some((now + SECOND / 100, now + SECOND / 100));
                 }
-                if let Word::RetryAfter { after, .. } = word {
+                if let WorkerResult::RetryAfter { after, .. } = word {
                     let until = now + (*after).max(SECOND / 100);
                     let entry = self.entry(number);
                     entry.delay = Some((until, until));
@@ -73,11 +81,11 @@ impl MailboxModel {
                 }
                 self.reach("failed");
             }
-            Word::Rejected { .. } => {
+            WorkerResult::Rejected { .. } => {
                 self.die(number, DeathKind::Rejected);
                 self.reach("rejected");
             }
-            Word::Untouched => {
+            WorkerResult::Untouched => {
                 let next = hands(step.after, self.at.as_ref())
                     .into_iter()
                     .find(|(other, _)| *other == number);
@@ -93,7 +101,7 @@ impl MailboxModel {
                     "untouched"
                 });
             }
-            Word::Returned => {
+            WorkerResult::Returned => {
                 self.put_back(number, None, now);
                 let entry = self.entry(number);
                 if entry.place == Place::Waiting && !is_asked {

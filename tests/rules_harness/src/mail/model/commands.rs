@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pando_protocol::ids::Path;
-use pando_protocol::mail::{DeathKind, Leftover, Letters, NewMessage, Treatment, Word};
+use pando_protocol::mail::{DeathKind, Leftover, Letters, NewMessage, Treatment, WorkerResult};
 use pando_protocol::message::{Change, Changed, MailChanged};
 use pando_protocol::session::Observation;
 use pando_protocol::spec::{MailboxSpec, SupervisorSpec, TreeSpec, Work};
@@ -47,8 +47,8 @@ impl MailboxModel {
                     for (hand, error) in &exit.hangs {
                         let error = error.clone();
                         let word = match self.spec.max_crashes {
-                            Some(_) => Word::Hung { error },
-                            None => Word::Failed { error },
+                            Some(_) => WorkerResult::Hung { error },
+                            None => WorkerResult::Failed { error },
                         };
                         self.note_hang(run, *hand, step.now());
                         self.settle(node, *session, *hand, &word, step);

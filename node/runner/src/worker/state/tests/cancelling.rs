@@ -20,7 +20,7 @@ fn a_cancelled_message_that_waits_on_the_node_never_reaches_the_worker() {
         scene.withdraw(1),
         [Settlement {
             hand: 1,
-            word: Word::Untouched
+            word: WorkerResult::Untouched
         }]
     );
     assert!(scene.lines().is_empty());
@@ -60,7 +60,7 @@ fn cancelled_messages_are_no_hangs_and_do_not_slow_their_worker() {
         scene.withdraw(number);
         scene.lines();
         let results = scene.of("failed", number).settlements;
-        assert!(matches!(results[0].word, Word::Failed { .. }), "{results:?}");
+        assert!(matches!(results[0].word, WorkerResult::Failed { .. }), "{results:?}");
     }
     scene.hand(&[11, 12]);
     assert_eq!(scene.lines(), ["m11", "m12"]);
@@ -86,9 +86,12 @@ fn a_hang_counts_even_if_the_worker_asks_for_a_delay_or_returns_the_message() {
     scene.of("started", 1);
     scene.of("started", 2);
     scene.after(LIMIT);
-    assert!(matches!(scene.of("returned", 2).settlements[0].word, Word::Hung { .. }));
+    assert!(matches!(
+        scene.of("returned", 2).settlements[0].word,
+        WorkerResult::Hung { .. }
+    ));
     let failed = scene.send(r#"{"type":"failed","id":"m1","error":"late","retry_after_ms":50}"#);
-    assert_eq!(failed.settlements[0].word, Word::Hung { error: "late".into() });
+    assert_eq!(failed.settlements[0].word, WorkerResult::Hung { error: "late".into() });
 }
 
 #[test]
@@ -99,7 +102,7 @@ fn a_message_that_reuses_the_id_of_a_cancelled_one_waits_for_its_result_without_
     scene.withdraw(1);
     scene
         .state
-        .deliver(vec![Hand { number: 2, ..hand(1) }, hand(3)], scene.now);
+        .deliver(vec![DeliveredMessage { number: 2, ..hand(1) }, hand(3)], scene.now);
     assert_eq!(scene.lines(), ["m3"]);
     assert_eq!(scene.of("done", 1).settlements, [done(1)]);
     assert_eq!(scene.lines(), ["m1"]);

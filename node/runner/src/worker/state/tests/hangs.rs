@@ -68,7 +68,7 @@ fn messages_that_arrive_after_the_hang_return_to_the_mailbox() {
     assert!(scene.lines().is_empty());
     let untouched = Settlement {
         hand: 4,
-        word: Word::Untouched,
+        word: WorkerResult::Untouched,
     };
     assert_eq!(check(&mut scene).settlements, [untouched]);
     assert_eq!(scene.state.deadline(), Some(scene.now + LIMIT));

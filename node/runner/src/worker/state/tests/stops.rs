@@ -24,7 +24,7 @@ fn plain() -> Scene {
 fn untouched(hand: u64) -> Settlement {
     Settlement {
         hand,
-        word: Word::Untouched,
+        word: WorkerResult::Untouched,
     }
 }
 
