@@ -10,7 +10,7 @@
 //! | 4. Mail and sessions | `schedule`, `mail`, `keyed`, `backup`, `task_streams`, `session`, `view`, `health`, `deploy` |
 //! | 3. Parts of requests | `token`, `rejection`, `cause`, `left_data`, `files`, `job`, `on_demand`, `live`, `service`, `trouble`, `disk`, `problem`, `handover`, `fixed_texts` |
 //! | 2. Specs | `signal`, `checksum`, `package`, `input`, `cron_fields`, `spelling`, `spec` |
-//! | 1. Basics | `codec`, `golden`, `ids`, `role`, `human`, `timestamp`, `safe_text`, `pauses` |
+//! | 1. Basics | `codec`, `golden`, `ids`, `role`, `human`, `timestamp`, `safe_text`, `pauses`, `large_number` |
 //!
 //! Some items are defined in a lower layer than their public path suggests. For example, `job::JobSpec` is defined in
 //! `spec::job`, and `job` re-exports it. Such submodules are `pub(crate)`, so that they add no public path.
@@ -37,6 +37,7 @@ pub mod job;
 #[cfg(feature = "json")]
 pub mod json;
 pub mod keyed;
+mod large_number;
 pub mod left_data;
 pub mod live;
 pub mod logs;

@@ -30,7 +30,11 @@ pub fn compare(golden: &mut Golden) {
             line(1152, |of: LiveRun| of.recheck, Some(RecheckResult::Pending)),
             line(1152, |of: LiveRun| of.recheck, Some(RecheckResult::Passed)),
             line(1152, |of: LiveRun| of.recheck, Some(failed)),
-            line(1153, |of: LiveRun| of.settings_hash, Some(300)),
+            line(
+                1153,
+                |of: LiveRun| of.settings_hash,
+                Some(pando_protocol::live::SettingsHash(300)),
+            ),
         ],
     );
     let mut node = NodeConfinement::default();

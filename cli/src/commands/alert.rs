@@ -146,7 +146,7 @@ impl AlertCommand {
         };
         let url = Url::read("--webhook", webhook)?;
         Ok(match self.format.for_url(&url) {
-            Format::Discord => Receiver::Webhook(url.for_discord()?, Format::Discord),
+            Format::Discord => Receiver::Webhook(url.for_discord(), Format::Discord),
             format => Receiver::Webhook(url, format),
         })
     }

@@ -8,6 +8,7 @@ use pando_protocol::safe_text::one_line;
 
 use super::{Style, emit_unfiltered, wants_colour};
 use crate::exit::Failure;
+use unicode_width::UnicodeWidthStr;
 
 /// One cell of a [`Table`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -90,7 +91,7 @@ impl Column {
         {
             last.rows += 1;
         } else {
-            let width = text.chars().count();
+            let width = text.width();
             self.width = self.width.max(width);
             self.text.push_str(text);
             self.cells.push(RepeatedCell {

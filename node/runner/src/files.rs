@@ -24,7 +24,6 @@ mod leftovers;
 mod named;
 mod node_lists;
 mod packages;
-mod proxies;
 mod release;
 mod second_versions;
 mod shared_work;

@@ -380,39 +380,20 @@ fn not_pem(file: &Path, expected: &'static str, _: &pem::Error) -> IdentityError
 
 /// When a certificate expires. It is the Unix epoch if the certificate cannot be parsed.
 pub(super) fn end_of(certificate: &CertificateDer<'_>) -> SystemTime {
-    let Ok(parsed) = EndEntityCert::try_from(certificate) else {
-        return UNIX_EPOCH;
-    };
-    // webpki reveals the expiry date only in its error for an expired certificate. So verify the certificate at a time
-    // in the far future. No CA is needed, because webpki checks the time first.
-    let never = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
-    let algorithms = webpki::ALL_VERIFICATION_ALGS;
-    match parsed.verify_for_usage(algorithms, &[], &[], never, KeyUsage::client_auth(), None, None) {
-        Err(webpki::Error::CertExpired { not_after, .. }) => UNIX_EPOCH + Duration::from_secs(not_after.as_secs()),
-        Err(_) | Ok(_) => UNIX_EPOCH,
-    }
+    UNIX_EPOCH + validity(certificate).map_or(Duration::ZERO, |[_, end]| end)
 }
 
 /// When the first certificate of a chain was made, in milliseconds since the Unix epoch. It is 0 if that is unknown.
 pub fn made_at(chain: &[CertificateDer<'_>]) -> u64 {
-    let Some(Ok(parsed)) = chain.first().map(EndEntityCert::try_from) else {
-        return 0;
-    };
-    // webpki reveals the start of the validity only in its error for a certificate that is not valid yet. So verify the
-    // certificate at the Unix epoch.
-    let epoch = UnixTime::since_unix_epoch(Duration::ZERO);
-    match parsed.verify_for_usage(
-        webpki::ALL_VERIFICATION_ALGS,
-        &[],
-        &[],
-        epoch,
-        KeyUsage::client_auth(),
-        None,
-        None,
-    ) {
-        Err(webpki::Error::CertNotValidYet { not_before, .. }) => (not_before.as_secs() + BACKDATED.as_secs()) * 1000,
-        Err(_) | Ok(_) => 0,
-    }
+    let validity = chain.first().and_then(validity);
+    validity.map_or(0, |[start, _]| (start + BACKDATED).as_secs() * 1000)
+}
+
+/// The first and the last moment at which a certificate is valid, since the Unix epoch.
+fn validity(certificate: &CertificateDer<'_>) -> Option<[Duration; 2]> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let times = [parsed.validity().not_before, parsed.validity().not_after];
+    Some(times.map(|time| Duration::from_secs(time.timestamp().try_into().unwrap_or_default())))
 }
 
 /// When the certificate of a connection's peer was made, in milliseconds since the Unix epoch. It is 0 if that is

@@ -26,6 +26,7 @@ mod pages;
 pub mod quic;
 pub mod replace;
 pub mod tls;
+pub mod web;
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};

@@ -77,7 +77,7 @@ pub struct ClusterJson {
     /// The last log index that the answering node has applied.
     applied: u64,
     cluster_time_ms: u64,
-    voters: Vec<VoterJson>,
+    voters: Vec<VoterRow>,
     /// The version of the replicated state machine (the rules) that the cluster uses.
     rules: Option<u32>,
     builds: Vec<BuildRow>,
@@ -116,16 +116,6 @@ impl ClusterJson {
     }
 }
 
-#[derive(Debug, Serialize, ToSchema)]
-struct VoterJson {
-    name: NodeName,
-    /// The Raft id of the voter. It is a string, because many JSON parsers round 64-bit numbers.
-    raft_id: String,
-    address: String,
-    /// How many log entries the voter is behind the leader.
-    lag: Option<u64>,
-}
-
 impl From<ClusterRow> for ClusterJson {
     fn from(row: ClusterRow) -> Self {
         let ClusterRow {
@@ -138,18 +128,6 @@ impl From<ClusterRow> for ClusterJson {
             rules,
             builds,
         } = row;
-        let voter = |VoterRow {
-                         name,
-                         raft_id,
-                         address,
-                         lag,
-                     }| VoterJson {
-            name,
-            raft_id: raft_id.to_string(),
-            address,
-            lag,
-        };
-        let voters = voters.into_iter().map(voter).collect();
         Self {
             cluster,
             leader,
@@ -172,7 +150,7 @@ impl From<ClusterRow> for ClusterJson {
 pub struct MemberJson {
     #[serde(flatten)]
     row: MemberRow,
-    /// The same as `raft_id`, but as a string, because JavaScript and jq round such large numbers.
+    /// The same as `raft_id`.
     raft_id_text: String,
 }
 

@@ -37,8 +37,14 @@ pub struct LiveRun {
     /// A hash of the readiness check and of the files with `reload = true` that the node knows for this run. Only a query
     /// that asks for `usage` gets it.
     #[serde(default, with = "added::SettingsHash")]
-    pub settings_hash: Option<u64>,
+    pub settings_hash: Option<SettingsHash>,
 }
+
+/// A hash of some settings of a process. It is a string in JSON.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema), schema(value_type = String))]
+#[serde(transparent)]
+pub struct SettingsHash(#[serde(with = "crate::types::large_number")] pub u64);
 
 /// The last result of a repeated readiness check.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

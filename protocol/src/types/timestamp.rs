@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use jiff::civil::Date;
+use jiff::fmt::strtime::BrokenDownTime;
+use jiff::tz::Offset;
 
 use crate::types::human;
 
@@ -54,11 +56,25 @@ pub fn parse(text: &str, now: u64) -> Option<u64> {
         None => (Some(text), "00:00"),
     };
     let (time, zone) = time.split_at(time.find(['+', '-']).unwrap_or(time.len()));
-    let utc = parse_time(time.trim_end())? - parse_zone(zone)?;
+    let time = time.trim_end().replace(',', ".");
+    let time = read_as(&time, &["%H:%M", "%H:%M:%S%.f"])?.to_time().ok()?;
+    let offset = match zone {
+        "" => Offset::UTC,
+        zone => read_as(zone, &["%:::z", "%z"])?.offset()?,
+    };
+    let day = date.map_or(Ok(EPOCH), |date| Date::strptime("%Y-%m-%d", date)).ok()?;
+    let at = offset.to_timestamp(day.to_datetime(time)).ok()?.as_millisecond();
     match date {
-        Some(date) => Some((parse_date(date)? * DAY).saturating_add_signed(utc)),
-        None => now.checked_sub(((now % DAY) as i64 - utc).rem_euclid(DAY as i64) as u64),
+        Some(_) => (day >= EPOCH).then_some(at.max(0) as u64),
+        None => now.checked_sub(((now % DAY) as i64 - at).rem_euclid(DAY as i64) as u64),
     }
+}
+
+/// Reads a text in the first of these formats that fits.
+fn read_as(text: &str, formats: &[&str]) -> Option<BrokenDownTime> {
+    formats
+        .iter()
+        .find_map(|format| BrokenDownTime::parse(format, text).ok())
 }
 
 /// Reads the time for which a job should run, in milliseconds since the Unix epoch.
@@ -96,43 +112,6 @@ pub fn check_span(since: Option<Duration>, until: Option<Duration>, follow: bool
     }
 }
 
-/// Days since the epoch.
-fn parse_date(text: &str) -> Option<u64> {
-    let [year @ 1970..=9999, month @ 1..=12, day @ 1..=31] = numbers(text, '-')?[..] else {
-        return None;
-    };
-    let date = Date::new(year as i16, month as i8, day as i8).ok()?;
-    Some(date.duration_since(EPOCH).as_hours().unsigned_abs() / 24)
-}
-
-/// Milliseconds since midnight.
-fn parse_time(text: &str) -> Option<i64> {
-    let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, "0"));
-    let seconds = match numbers(whole, ':')?[..] {
-        [hour @ 0..24, minute @ 0..60] if whole == text => hour * 3_600 + minute * 60,
-        [hour @ 0..24, minute @ 0..60, second @ 0..=60] => hour * 3_600 + minute * 60 + second,
-        _ => return None,
-    };
-    let millis: i64 = format!("{fraction:0<3.3}").parse().ok()?;
-    fraction
-        .bytes()
-        .all(|byte| byte.is_ascii_digit())
-        .then_some(seconds as i64 * 1000 + millis)
-}
-
-/// Milliseconds ahead of UTC, from `+02:00`, `+0200` or `+02`.
-fn parse_zone(text: &str) -> Option<i64> {
-    let Some((sign, digits)) = text.split_at_checked(1) else {
-        return Some(0);
-    };
-    let (hours, minutes) = digits.split_once(':').or(digits.split_at_checked(2))?;
-    parse_time(&format!("{hours}:0{minutes}")).map(|offset| if sign == "-" { -offset } else { offset })
-}
-
-fn numbers(text: &str, separator: char) -> Option<Vec<u64>> {
-    text.split(separator).map(|number| number.parse().ok()).collect()
-}
-
 fn time_of_day(at: u64) -> String {
     let seconds = at % DAY / 1000;
     format!(
@@ -159,6 +138,8 @@ mod tests {
             ("2024-02-29", "2024-02-29T00:00:00.000Z"),
             ("2026-01-01 01:00+02:00", "2025-12-31T23:00:00.000Z"),
             ("2026-01-01 01:00:00.123456 -0530", "2026-01-01T06:30:00.123Z"),
+            ("2026-1-5 3:00+02", "2026-01-05T01:00:00.000Z"),
+            ("3:04:05,5", "2026-11-30T03:04:05.500Z"),
             ("12:00 UTC", "2026-11-30T12:00:00.000Z"),
             ("23:00:01.5", "2026-11-29T23:00:01.500Z"),
         ] {

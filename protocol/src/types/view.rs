@@ -400,10 +400,13 @@ pub struct BuildRow {
 
 /// One voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "json", derive(utoipa::ToSchema), schema(as = VoterJson))]
 pub struct VoterRow {
     /// The name of the voter.
     pub name: NodeName,
     /// The Raft id, which is drawn at random when the data folder is created.
+    #[serde(with = "crate::types::large_number")]
+    #[cfg_attr(feature = "json", schema(value_type = String))]
     pub raft_id: u64,
     /// The `host:port` at which the voter answers.
     pub address: String,
@@ -419,6 +422,8 @@ pub struct MemberRow {
     /// The name of the node.
     pub name: NodeName,
     /// The Raft id, which is drawn at random when the data folder is created.
+    #[serde(with = "crate::types::large_number")]
+    #[cfg_attr(feature = "json", schema(value_type = String))]
     pub raft_id: u64,
     /// Whether the node is a voter or a learner.
     pub role: MemberRole,

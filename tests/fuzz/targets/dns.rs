@@ -1,6 +1,6 @@
 //! Fuzzes DNS queries, and the replies that repeat parts of them.
 
-// The file needs only the standard library. Its crate would double the time of the build.
+// The file needs only `hickory-proto`. Its crate would double the time of the build.
 #[allow(dead_code, reason = "the zone uses the rest")]
 #[path = "../../../node/frontends/src/services/dns/message.rs"]
 mod message;
@@ -33,7 +33,7 @@ fn query(input: &[u8]) -> bool {
     };
     let found = match (query.error, count % 64) {
         (Some(error), _) => Err(error),
-        (None, 63) => Err(ErrorCode::NoSuchName),
+        (None, 63) => Err(ErrorCode::NXDomain),
         (None, count) => Ok((0..count).map(record).collect()),
     };
     for limit in [query.datagram_limit(), u16::MAX] {

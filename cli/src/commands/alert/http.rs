@@ -5,16 +5,13 @@ use std::io::Read;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
-use pando_client::tls;
+use pando_client::web;
 use pando_protocol::safe_text::one_line;
-use percent_encoding::percent_decode_str;
+use reqwest::blocking::Response;
+use reqwest::header::HeaderMap;
 use tokio::sync::oneshot;
-use ureq::http::{HeaderMap, Response, Uri};
-use ureq::tls::{RootCerts, TlsConfig};
-use ureq::{Agent, Body, Proxy, RequestBuilder};
 
 use super::CALL_LIMIT;
 use super::formats::shorten;
@@ -31,11 +28,7 @@ const SHORTEST_TOKEN: usize = 8;
 
 /// The address of a webhook or of a monitor.
 #[derive(Clone)]
-pub struct Url {
-    /// The URL without its user and password.
-    uri: Uri,
-    authorization: Option<String>,
-}
+pub struct Url(reqwest::Url);
 
 /// The content of a POST request.
 pub struct Post {
@@ -57,52 +50,39 @@ impl Url {
 
     fn parse(text: &str) -> anyhow::Result<Self> {
         let advice = "write it as https://HOST/PATH or http://HOST/PATH, without spaces";
-        let uri: Uri = text.trim().parse().ok().context(advice)?;
-        let (Some(scheme @ ("http" | "https")), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
-            bail!(advice);
-        };
-        let (login, server) = match authority.as_str().rsplit_once('@') {
-            Some((login, server)) => (Some(login), server),
-            None => (None, authority.as_str()),
-        };
-        // A port that is no number would count as the usual one.
-        if authority.host().is_empty() || (server != authority.host() && authority.port().is_none()) {
-            bail!("its host or its port is wrong");
+        let text = text.trim();
+        // The library would repair these mistakes, and so might call another URL than was meant.
+        let is_whole = !text.contains(char::is_whitespace) && !text.contains(":///");
+        match reqwest::Url::parse(text) {
+            Ok(url) if is_whole && matches!(url.scheme(), "http" | "https") => Ok(Self(url)),
+            _ => bail!(advice),
         }
-        let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-        Ok(Self {
-            uri: format!("{scheme}://{server}{}{query}", uri.path()).parse()?,
-            authorization: login.map(basic_authorization),
-        })
     }
 
     pub fn host(&self) -> &str {
-        self.uri.host().unwrap_or_default()
+        self.0.host_str().unwrap_or_default()
     }
 
     pub fn path(&self) -> &str {
-        self.uri.path()
+        self.0.path()
     }
 
     /// The form of a Discord webhook's URL that takes Discord's own format, and answers only once the message is saved.
     /// Without `wait`, Discord reports a success for a message that it then drops.
-    pub fn for_discord(self) -> anyhow::Result<Self> {
-        let pairs = self.uri.query().unwrap_or_default().split('&');
+    pub fn for_discord(&self) -> Self {
+        let pairs = self.0.query().unwrap_or_default().split('&');
         let mut query = Vec::from_iter(pairs.filter(|pair| !pair.is_empty() && !pair.starts_with("wait=")));
         query.push("wait=true");
-        let path = self.path().strip_suffix("/slack").unwrap_or(self.path());
-        let mut parts = self.uri.clone().into_parts();
-        parts.path_and_query = Some(format!("{path}?{}", query.join("&")).parse()?);
-        Ok(Self {
-            uri: Uri::from_parts(parts)?,
-            ..self
-        })
+        let mut url = self.0.clone();
+        url.set_path(self.path().strip_suffix("/slack").unwrap_or(self.path()));
+        url.set_query(Some(&query.join("&")));
+        Self(url)
     }
 
     /// Removes the path and the query from an answer, because some servers repeat them in an error. A server may
     /// escape the signs between their parts, so each part that could be a token is removed on its own too.
     fn hide_in(&self, text: &str) -> String {
-        let whole = [self.path(), self.uri.query().unwrap_or_default()];
+        let whole = [self.path(), self.0.query().unwrap_or_default()];
         let parts = whole.into_iter().flat_map(|text| text.split(['/', '&', '=']));
         let parts = parts.filter(|part| part.len() >= SHORTEST_TOKEN);
         let secrets = whole.into_iter().filter(|secret| secret.len() > 1).chain(parts);
@@ -123,89 +103,55 @@ pub async fn post(url: &Url, post: Post) -> Result<(), CallError> {
 /// The request blocks. It has a thread of its own, because the end of the program would wait for one of Tokio's.
 async fn request(url: Url, post: Option<Post>) -> Result<(), CallError> {
     let (reply, outcome) = oneshot::channel();
-    let work = move || {
-        let outcome = match send(&url, post) {
-            Ok(response) if response.status().is_success() => Ok(()),
-            Ok(response) => Err(refusal(&url, response)),
-            Err(error) => Err(unreached(&url, error)),
-        };
-        _ = reply.send(outcome);
-    };
+    let work = move || _ = reply.send(send(&url, post));
     std::thread::Builder::new()
         .spawn(work)
         .context("cannot start a thread")?;
     outcome.await.context("the request has no result")?
 }
 
-fn send(url: &Url, post: Option<Post>) -> Result<Response<Body>, ureq::Error> {
-    let tls = TlsConfig::builder()
-        .root_certs(RootCerts::PlatformVerifier)
-        .unversioned_rustls_crypto_provider(tls::provider().into());
-    // `ureq` asks a proxy for a tunnel, which many allow only for HTTPS.
-    let proxy = Proxy::try_from_env().filter(|_| url.uri.scheme_str() == Some("https"));
-    let agent = Agent::config_builder()
-        .tls_config(tls.build())
-        .proxy(proxy)
-        .user_agent("pando")
-        // A redirect would turn the POST into a GET, whose success says nothing about the notice.
-        .max_redirects(0)
-        .http_status_as_error(false)
-        .timeout_global(Some(CALL_LIMIT))
-        .build()
-        .new_agent();
-    let Some(Post { headers, body }) = post else {
-        return with_login(agent.get(&url.uri), url).call();
+/// Follows no redirect. That would turn the POST into a GET, whose success says nothing about the notice.
+fn send(url: &Url, post: Option<Post>) -> Result<(), CallError> {
+    let unreached = |why: &str| anyhow!("the request to {} fails: {}", url.host(), url.hide_in(why));
+    let client = web::client_for(&url.0, CALL_LIMIT, &web::own_variable).map_err(|why| unreached(&why))?;
+    let request = match post {
+        None => client.get(url.0.clone()),
+        Some(Post { headers, body }) => {
+            let request = client.post(url.0.clone()).body(body);
+            headers
+                .into_iter()
+                .fold(request, |request, (name, value)| request.header(name, value))
+        }
     };
-    let mut request = with_login(agent.post(&url.uri), url);
-    for (name, value) in headers {
-        request = request.header(name, value);
-    }
-    request.send(body)
-}
-
-fn with_login<B>(request: RequestBuilder<B>, url: &Url) -> RequestBuilder<B> {
-    match &url.authorization {
-        Some(value) => request.header("authorization", value),
-        None => request,
+    match request.timeout(CALL_LIMIT).send() {
+        Ok(response) if response.status().is_success() => Ok(()),
+        Ok(response) => Err(refusal(url, response)),
+        Err(error) if error.is_timeout() => {
+            Err(unreached(&format!("it gives no answer within {}", human::duration(CALL_LIMIT))).into())
+        }
+        Err(error) => Err(unreached(&web::reason(error)).into()),
     }
 }
 
-fn basic_authorization(login: &str) -> String {
-    let (user, password) = login.split_once(':').unwrap_or((login, ""));
-    let plain = Vec::from_iter(percent_decode_str(&format!("{user}:{password}")));
-    format!("Basic {}", BASE64_STANDARD.encode(plain))
-}
-
-fn unreached(url: &Url, error: ureq::Error) -> CallError {
-    let why = match error {
-        ureq::Error::Timeout(_) => format!("it gives no answer within {}", human::duration(CALL_LIMIT)),
-        ureq::Error::Io(error) => error.to_string(),
-        other => url.hide_in(&other.to_string()),
-    };
-    anyhow!("the request to {} fails: {why}", url.host()).into()
-}
-
-fn refusal(url: &Url, response: Response<Body>) -> CallError {
-    let (head, body) = response.into_parts();
-    let mut why = format!("{} answers {}", url.host(), head.status.as_str());
-    if let Some(reason) = head.status.canonical_reason() {
+fn refusal(url: &Url, response: Response) -> CallError {
+    let status = response.status();
+    let retry_after = retry_after(response.headers(), Timestamp::now());
+    let mut why = format!("{} answers {}", url.host(), status.as_str());
+    if let Some(reason) = status.canonical_reason() {
         why += &format!(" {reason}");
     }
-    if head.status.is_redirection() {
+    if status.is_redirection() {
         why += ", and Pando follows no redirect: use the final URL, which usually begins with https://";
     } else {
         let mut start = Vec::new();
         // The status is reason enough if the body cannot be read.
-        _ = body.into_reader().take(READ_BYTES).read_to_end(&mut start);
+        _ = response.take(READ_BYTES).read_to_end(&mut start);
         let text = url.hide_in(String::from_utf8_lossy(&start).trim());
         if !text.is_empty() {
             why += &format!(" ({})", shorten(&one_line(&text), QUOTED_BYTES));
         }
     }
-    CallError {
-        why,
-        retry_after: retry_after(&head.headers, Timestamp::now()),
-    }
+    CallError { why, retry_after }
 }
 
 /// Reads `Retry-After`, which has seconds or a date. Older versions of Discord's API count milliseconds there, so
@@ -285,8 +231,10 @@ mod tests {
     #[test]
     fn the_login_of_a_url_becomes_a_header() {
         let url = Url::parse(" HTTPS://me:p%40ss@[::1]:8443?a=b\r\n").unwrap();
-        assert_eq!(url.uri, "https://[::1]:8443/?a=b");
-        assert_eq!(url.authorization.unwrap(), "Basic bWU6cEBzcw==");
+        let client = web::client_for(&"http://localhost".parse().unwrap(), CALL_LIMIT, &|_| None).unwrap();
+        let request = client.get(url.0).build().unwrap();
+        assert_eq!(request.url().as_str(), "https://[::1]:8443/?a=b");
+        assert_eq!(request.headers()["authorization"], "Basic bWU6cEBzcw==");
     }
 
     #[test]
@@ -297,8 +245,8 @@ mod tests {
             ("?wait=false&thread_id=7", "?thread_id=7&wait=true"),
         ] {
             let start = "https://discord.com/api/webhooks/1/x";
-            let url = Url::parse(&format!("{start}{end}")).unwrap().for_discord().unwrap();
-            assert_eq!(url.uri.to_string(), format!("{start}{expected}"));
+            let url = Url::parse(&format!("{start}{end}")).unwrap().for_discord();
+            assert_eq!(url.0.as_str(), format!("{start}{expected}"));
         }
     }
 }

@@ -124,7 +124,7 @@ impl RunWatch {
         if expected
             .hash
             .zip(live.settings_hash)
-            .is_some_and(|(new, known)| new != known)
+            .is_some_and(|(new, known)| new != known.0)
         {
             return Progress::Missing(OLD_SPEC);
         }
@@ -165,7 +165,7 @@ mod tests {
             (None, None, Progress::Done(None)),
         ] {
             let live = LiveRun {
-                settings_hash,
+                settings_hash: settings_hash.map(pando_protocol::live::SettingsHash),
                 recheck,
                 ..LiveRun::default()
             };

@@ -73,7 +73,7 @@ impl ShownRun {
             ready_status: ready_outcome.status(),
             awaits_files,
             recheck: spec.checks().ready.recheck.map(|_| ready_outcome.result()),
-            settings_hash: Some(spec.settings_hash()),
+            settings_hash: Some(pando_protocol::live::SettingsHash(spec.settings_hash())),
             ..self.notices.shown()
         }
     }

@@ -3,7 +3,6 @@
 
 mod layer;
 mod pax;
-mod zstd;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -25,7 +24,6 @@ use tar::EntryType;
 
 use self::layer::Layer;
 use self::pax::PaxRecords;
-use self::zstd::ZstdFrames;
 use super::findings::Findings;
 use super::folder::SparingWriter;
 use super::writer::{FolderWriter, below};
@@ -85,7 +83,7 @@ impl Unpacker {
         let checksums = match format {
             ArchiveFormat::Gzip => self.tar(&mut MultiGzDecoder::new(file)),
             ArchiveFormat::Xz => self.tar(&mut XzReader::new_mem_limit(file, true, MAX_XZ_MEMORY)),
-            ArchiveFormat::Zstd => self.tar(&mut ZstdFrames::new(file)),
+            ArchiveFormat::Zstd => self.tar(&mut zstd::Decoder::with_buffer(file)?),
             ArchiveFormat::Zip => self.zip(file).map(|()| Vec::new()),
             ArchiveFormat::Tar => self.tar(&mut file),
         }?;

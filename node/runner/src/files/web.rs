@@ -1,216 +1,111 @@
 //! Requests a URL, and chooses the proxy again for each redirect.
 
-use std::io;
+use std::io::{self, Read};
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
+use pando_client::web::{self, Variables};
 use pando_protocol::spec::CheckHeaders;
+use reqwest::Url;
+use reqwest::blocking::Response;
+use reqwest::header::LOCATION;
 use tokio::time::Instant;
-use ureq::http::{Response, Uri};
-use ureq::tls::{RootCerts, TlsConfig};
-use ureq::typestate::WithoutBody;
-use ureq::unversioned::resolver::DefaultResolver;
-use ureq::unversioned::transport::{Buffers, ConnectionDetails, Connector, DefaultConnector, NextTimeout, Transport};
-use ureq::{Agent, Body, Error, Proxy, RequestBuilder};
-
-use super::proxies::{Variables, proxy_for};
 
 /// A server may be silent for this long, before its answer or within it.
-pub const SILENCE_LIMIT: Duration = Duration::from_secs(15);
+const SILENCE_LIMIT: Duration = Duration::from_secs(15);
 /// The time limit for a whole download.
-pub const DOWNLOAD_LIMIT: Duration = Duration::from_secs(10 * 60);
+const DOWNLOAD_LIMIT: Duration = Duration::from_secs(10 * 60);
+/// The size of the largest download. The cache can hold two of them, such as the old and the new version of a program.
+const MAX_DOWNLOAD: u64 = 2 << 30;
 const MAX_REDIRECTS: usize = 10;
+
+/// The body of an answer. Reading fails beyond the limits of a download.
+#[derive(Debug)]
+pub struct Body {
+    response: Response,
+    end: Instant,
+    bytes: u64,
+}
 
 /// Requests a URL and returns its body. This blocks. The headers may hold a token, so they are not sent to another
 /// server after a redirect.
-pub fn get(url: &str, headers: &CheckHeaders, variables: Variables<'_>) -> Result<Body, Error> {
-    let mut url = url.to_owned();
+///
+/// An error has the kind [`io::ErrorKind::InvalidData`] if a retry would not fix it.
+pub fn get(url: &str, headers: &CheckHeaders, variables: Variables<'_>) -> io::Result<Body> {
+    let invalid = |_| unusable("its URL, or one to which it redirects, is not valid");
     let end = Instant::now() + DOWNLOAD_LIMIT;
-    let mut first_server = None;
-    let none = CheckHeaders::new();
+    let mut url = Url::parse(url).map_err(invalid)?;
+    let first_server = url.origin();
     for _ in 0..=MAX_REDIRECTS {
-        let uri: Uri = url
-            .parse()
-            .map_err(|_| unusable("its URL, or one to which it redirects, is not valid"))?;
-        let server = (uri.scheme().cloned(), uri.host().map(str::to_owned), uri.port_u16());
-        let headers = if *first_server.get_or_insert_with(|| server.clone()) == server {
-            headers
-        } else {
-            &none
-        };
-        let response = request(&uri, headers, proxy_for(&uri, variables).map_err(unusable)?, end)?;
-        if !response.status().is_redirection() {
-            return Ok(response.into_body());
+        let client = web::client_for(&url, SILENCE_LIMIT, variables).map_err(unusable)?;
+        let mut request = client.get(url.clone());
+        if url.origin() == first_server {
+            // These replace the header for a login in the URL.
+            request = request.headers(header_map(headers)?);
         }
-        let location = response
-            .headers()
-            .get("location")
-            .ok_or(Error::StatusCode(response.status().as_u16()))?;
-        url = joined(&uri, &String::from_utf8_lossy(location.as_bytes()));
+        let response = request.send().map_err(failure)?;
+        let status = response.status();
+        match response.headers().get(LOCATION) {
+            Some(to) if status.is_redirection() => {
+                url = url.join(&String::from_utf8_lossy(to.as_bytes())).map_err(invalid)?;
+            }
+            _ if status.is_success() => {
+                check_size(response.content_length().unwrap_or(0))?;
+                return Ok(Body {
+                    response,
+                    end,
+                    bytes: 0,
+                });
+            }
+            _ => {
+                let why = format!("the server answered with {}", status.as_u16());
+                let may_pass = matches!(status.as_u16(), 408 | 429 | 500..);
+                return Err(if may_pass { io::Error::other(why) } else { unusable(why) });
+            }
+        }
     }
-    Err(Error::TooManyRedirects)
+    Err(unusable("it has too many redirects"))
+}
+
+impl Read for Body {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if Instant::now() > self.end {
+            let minutes = DOWNLOAD_LIMIT.as_secs() / 60;
+            return Err(unusable(format!("it takes longer than {minutes} minutes")));
+        }
+        let read = self.response.read(buffer);
+        let length = read.map_err(|error| error.downcast().map_or_else(|other| other, failure))?;
+        self.bytes += length as u64;
+        check_size(self.bytes)?;
+        Ok(length)
+    }
+}
+
+fn header_map(headers: &CheckHeaders) -> io::Result<reqwest::header::HeaderMap> {
+    let pairs = headers
+        .iter()
+        .map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?)));
+    let map = pairs.collect::<Option<_>>();
+    map.ok_or_else(|| unusable("one of its headers is not valid"))
+}
+
+fn check_size(bytes: u64) -> io::Result<()> {
+    if bytes > MAX_DOWNLOAD {
+        return Err(unusable(format!("it is larger than {} GiB", MAX_DOWNLOAD >> 30)));
+    }
+    Ok(())
+}
+
+fn failure(error: reqwest::Error) -> io::Error {
+    if error.is_timeout() {
+        io::Error::other(format!("the server was silent for {SILENCE_LIMIT:?}"))
+    } else {
+        io::Error::other(web::reason(error))
+    }
 }
 
 /// An error that a retry would not fix.
-fn unusable(why: impl Into<String>) -> Error {
-    Error::Io(io::Error::new(io::ErrorKind::InvalidData, why.into()))
-}
-
-fn request(uri: &Uri, headers: &CheckHeaders, proxy: Option<Proxy>, end: Instant) -> Result<Response<Body>, Error> {
-    let tls = TlsConfig::builder()
-        .root_certs(RootCerts::PlatformVerifier)
-        .unversioned_rustls_crypto_provider(pando_client::tls::provider().into());
-    let config = Agent::config_builder()
-        .tls_config(tls.build())
-        .user_agent("pando")
-        .max_redirects(0)
-        .timeout_resolve(Some(SILENCE_LIMIT))
-        .timeout_connect(Some(SILENCE_LIMIT))
-        .timeout_recv_response(Some(SILENCE_LIMIT))
-        .timeout_per_read(Some(SILENCE_LIMIT))
-        .timeout_global(Some(end.saturating_duration_since(Instant::now())));
-    let authority = uri.authority().map_or("", |authority| authority.as_str());
-    let (login, host) = authority
-        .rsplit_once('@')
-        .map_or((None, authority), |(login, host)| (Some(login), host));
-    let login = if headers.contains_key("authorization") {
-        None
-    } else {
-        login.map(|login| ("authorization", basic(login)))
-    };
-    let with_headers = |request: RequestBuilder<WithoutBody>| {
-        let all = headers
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.clone()))
-            .chain(login.clone());
-        all.fold(request, |request, (name, value)| request.header(name, value))
-    };
-    let proxy = match proxy {
-        Some(proxy) if uri.scheme_str() == Some("http") => proxy,
-        tunnel => return with_headers(config.proxy(tunnel).build().new_agent().get(uri)).call(),
-    };
-    // Send a plain HTTP request directly to the proxy, with the full URL in its request line. The proxy support of
-    // `ureq` would ask for a CONNECT tunnel, which many proxies allow only to port 443.
-    let connector = DefaultConnector::new().chain(WholeUrl(format!("http://{host}")));
-    let agent = Agent::with_parts(config.proxy(None).build(), connector, DefaultResolver::default());
-    let scheme = proxy.uri().scheme_str().unwrap_or("http");
-    let query = query_of(uri);
-    let mut request = agent.get(format!(
-        "{scheme}://{}:{}{}{query}",
-        proxy.host(),
-        proxy.port(),
-        uri.path()
-    ));
-    if let Some(user) = proxy.username() {
-        let secret = BASE64_STANDARD.encode(format!("{user}:{}", proxy.password().unwrap_or_default()));
-        request = request.header("proxy-authorization", format!("Basic {secret}"));
-    }
-    with_headers(request).header("host", host).call()
-}
-
-/// The `Authorization` value for the `user:password` part of a URL, in which characters such as `@` are
-/// percent-encoded.
-fn basic(login: &str) -> String {
-    let mut secret: Vec<u8> = percent_encoding::percent_decode_str(login).collect();
-    secret.extend((!login.contains(':')).then_some(b':'));
-    format!("Basic {}", BASE64_STANDARD.encode(secret))
-}
-
-fn query_of(uri: &Uri) -> String {
-    uri.query().map(|query| format!("?{query}")).unwrap_or_default()
-}
-
-/// Resolves a `Location` header against the URL of its request (RFC 3986, section 5.2). The password of that URL is
-/// kept only if the location names no host.
-fn joined(base: &Uri, location: &str) -> String {
-    let location = location
-        .trim()
-        .split('#')
-        .next()
-        .unwrap_or_default()
-        .replace(' ', "%20");
-    let (path, query) = location.split_at(location.find('?').unwrap_or(location.len()));
-    let scheme = base.scheme_str().unwrap_or_default();
-    let authority = base.authority().map_or("", |one| one.as_str());
-    let whole = match path {
-        _ if path.split('/').next().is_some_and(|first| first.contains(':')) => return location,
-        _ if path.starts_with("//") => return format!("{scheme}:{location}"),
-        _ if path.starts_with('/') => path.to_owned(),
-        "" => base.path().to_owned(),
-        _ => format!(
-            "{}/{path}",
-            base.path().rsplit_once('/').map_or("", |(folder, _)| folder)
-        ),
-    };
-    let mut parts = Vec::new();
-    for part in whole.split('/').skip(1) {
-        match part {
-            "." => {}
-            ".." => _ = parts.pop(),
-            _ => parts.push(part),
-        }
-    }
-    parts.extend((whole.ends_with("/.") || whole.ends_with("/..")).then_some(""));
-    format!("{scheme}://{authority}/{}{query}", parts.join("/"))
-}
-
-/// A connector that puts an origin such as `http://host` in front of the path in the request line, as an HTTP proxy
-/// expects (RFC 9112, section 3.2.2).
-#[derive(Debug)]
-struct WholeUrl(String);
-
-#[derive(Debug)]
-struct ProxyConnection {
-    inner: Box<dyn Transport>,
-    /// The `http://host` prefix to insert before the path in the request line, or `None` once that line is sent.
-    origin: Option<String>,
-}
-
-impl Connector<Box<dyn Transport>> for WholeUrl {
-    type Out = ProxyConnection;
-
-    fn connect(
-        &self,
-        _: &ConnectionDetails<'_>,
-        inner: Option<Box<dyn Transport>>,
-    ) -> Result<Option<Self::Out>, Error> {
-        Ok(inner.map(|inner| ProxyConnection {
-            inner,
-            origin: Some(self.0.clone()),
-        }))
-    }
-}
-
-impl Transport for ProxyConnection {
-    fn buffers(&mut self) -> &mut dyn Buffers {
-        self.inner.buffers()
-    }
-
-    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
-        let Some(origin) = self.origin.take() else {
-            return self.inner.transmit_output(amount, timeout);
-        };
-        let output = self.inner.buffers().output();
-        let (method, rest) = output[..amount].split_at("GET ".len().min(amount));
-        let head = [method, origin.as_bytes(), rest].concat();
-        output
-            .get_mut(..head.len())
-            .ok_or_else(|| unusable("its URL is too long"))?
-            .copy_from_slice(&head);
-        self.inner.transmit_output(head.len(), timeout)
-    }
-
-    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
-        self.inner.await_input(timeout)
-    }
-
-    fn is_open(&mut self) -> bool {
-        self.inner.is_open()
-    }
-
-    fn is_tls(&self) -> bool {
-        self.inner.is_tls()
-    }
+fn unusable(why: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why.into())
 }
 
 #[cfg(test)]
@@ -248,13 +143,8 @@ mod tests {
             ["../b?x=1".into(), format!("http://{direct}/c")].map(|to| format!("302 Found\r\nLocation: {to}"));
         let (proxy, at_proxy) = serve(redirects.into());
         let variables = |name: &str| (name == "http_proxy").then(|| format!("http://pro:x%40y@{proxy}"));
-        assert_eq!(
-            get("http://me:pw@files.test:8080/dir/a", &CheckHeaders::new(), &variables)
-                .unwrap()
-                .read_to_string()
-                .unwrap(),
-            "ok"
-        );
+        let body = get("http://me:pw@files.test:8080/dir/a", &CheckHeaders::new(), &variables);
+        assert_eq!(io::read_to_string(body.unwrap()).unwrap(), "ok");
         let at_proxy = at_proxy.join().unwrap();
         let at_server = at_server.join().unwrap();
         for (head, path) in at_proxy.iter().zip(["dir/a", "b?x=1"]) {
@@ -277,6 +167,18 @@ mod tests {
     }
 
     #[test]
+    fn headers_replace_the_login_of_a_url_and_do_not_follow_a_redirect_to_another_server() {
+        let (other, at_other) = serve(vec!["200 OK".into()]);
+        let (first, at_first) = serve(vec![format!("302 Found\r\nLocation: http://{other}/b")]);
+        let headers = [("authorization", "Bearer secret"), ("x-token", "secret")];
+        let headers = CheckHeaders::from_iter(headers.map(|(name, value)| (name.into(), value.into())));
+        get(&format!("http://me:pw@{first}/a"), &headers, &|_| None).unwrap();
+        let head = at_first.join().unwrap().remove(0);
+        assert!(head.matches("secret").count() == 2 && !head.contains("Basic"), "{head}");
+        assert!(!at_other.join().unwrap()[0].contains("secret"));
+    }
+
+    #[test]
     fn an_https_url_gets_a_tunnel() {
         let (proxy, at_proxy) = serve(vec!["403 Forbidden".into()]);
         get("https://files.test/a", &CheckHeaders::new(), &|name| {
@@ -284,20 +186,5 @@ mod tests {
         })
         .unwrap_err();
         assert!(at_proxy.join().unwrap()[0].starts_with("CONNECT files.test:443 "));
-    }
-
-    #[test]
-    fn a_location_is_relative_to_its_request() {
-        let base = "https://a.test/b/c?q".parse().unwrap();
-        for (location, url) in [
-            ("http://x.test/y#z", "http://x.test/y"),
-            ("//x.test/y", "https://x.test/y"),
-            ("/y?to=http://z", "https://a.test/y?to=http://z"),
-            ("./my file", "https://a.test/b/my%20file"),
-            ("../../y/.", "https://a.test/y/"),
-            ("?r", "https://a.test/b/c?r"),
-        ] {
-            assert_eq!(joined(&base, location), url);
-        }
     }
 }

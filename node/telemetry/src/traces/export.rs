@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use opentelemetry::trace::{self as otel, SpanContext, Status, TraceFlags, TraceState};
 use opentelemetry::{InstrumentationScope, KeyValue};
+use opentelemetry_otlp::WithHttpConfig;
 use opentelemetry_otlp::{Protocol, SpanExporter, WithExportConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{
     BatchConfigBuilder, BatchSpanProcessor, SpanData, SpanEvents, SpanLinks, SpanProcessor,
 };
+use pando_client::web;
 use pando_protocol::ids::NodeName;
 use tokio::time::Instant;
 
@@ -41,13 +43,16 @@ impl Exporter {
     /// The way to the collector at a URL such as `http://collector:4318`. Blocks for a moment.
     pub fn to(url: &str, cluster: &str, node: &NodeName) -> Result<Self, String> {
         let endpoint = format!("{}/v1/traces", url.trim_end_matches('/'));
+        let refusal = |why: String| format!("--otlp {url:?}: {why}; expected a URL like http://127.0.0.1:4318");
+        let parsed = endpoint.parse().map_err(|_| refusal("it is no URL".into()))?;
         let exporter = SpanExporter::builder()
             .with_http()
+            .with_http_client(web::client_for(&parsed, ANSWER_LIMIT, &web::own_variable).map_err(refusal)?)
             .with_protocol(Protocol::HttpBinary)
             .with_endpoint(endpoint)
             .with_timeout(ANSWER_LIMIT)
             .build()
-            .map_err(|error| format!("--otlp {url:?}: {error}; expected a URL like http://127.0.0.1:4318"))?;
+            .map_err(|error| refusal(error.to_string()))?;
         let batches = BatchConfigBuilder::default()
             .with_max_queue_size(WAITING)
             .with_max_export_batch_size(BATCH)

@@ -54,6 +54,7 @@ fn what(text: &str, at: usize, kind: &ParseErrorKind) -> String {
         Kind::UnterminatedObject => never_closed("{", "}"),
         Kind::UnterminatedCommentBlock => never_closed("/*", "*/"),
         Kind::NestingDepthExceeded => format!("nested too deep: expected at most {MAX_NESTING} levels"),
+        Kind::Custom(why) => why.to_string(),
         Kind::String(kind) => in_text(text, at, kind),
     }
 }
@@ -65,6 +66,7 @@ fn in_text(text: &str, at: usize, kind: &ParseStringErrorKind) -> String {
             let escape: String = text.get(at..).unwrap_or_default().chars().take(2).collect();
             format!("expected {ESCAPE}, found `{escape}`")
         }
+        Kind::UnexpectedControlCharacter => "a text cannot hold a raw tab or line break: write \\t or \\n".into(),
         Kind::ExpectedFourHexDigits | Kind::ExpectedTwoHexDigits => {
             "expected \\u with four hexadecimal digits, found fewer".into()
         }

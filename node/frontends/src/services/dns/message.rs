@@ -2,6 +2,10 @@
 
 use std::net::IpAddr;
 
+use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query};
+use hickory_proto::rr::{self, DNSClass, Name, RData, RecordType, rdata};
+use hickory_proto::serialize::binary::{BinDecodable, BinEncodable, BinEncoder};
+
 /// Clients may keep an answer for this many seconds, whether it is positive or negative.
 pub const TTL: u32 = 1;
 /// The longest query that is read over UDP.
@@ -10,43 +14,9 @@ pub const QUERY_BYTES: u16 = 4_096;
 const PLAIN_REPLY_BYTES: u16 = 512;
 /// The longest reply over UDP, whatever the client offers.
 const LONGEST_DATAGRAM: u16 = 8_192;
-const HEADER_BYTES: usize = 12;
-const NAME_BYTES: usize = 255;
-const LABEL_BYTES: usize = 63;
-/// The two highest bits mark a pointer to an earlier name.
-const POINTER: u16 = 0xc000;
-
-pub const A: u16 = 1;
-pub const NS: u16 = 2;
-pub const SOA: u16 = 6;
-pub const AAAA: u16 = 28;
-pub const SRV: u16 = 33;
-const OPT: u16 = 41;
-const IXFR: u16 = 251;
-const AXFR: u16 = 252;
-/// Any type, or any class.
-pub const ANY: u16 = 255;
-const INTERNET: u16 = 1;
-
-const RESPONSE: u16 = 0x8000;
-const OPCODE: u16 = 0x7800;
-const AUTHORITATIVE: u16 = 0x0400;
-const TRUNCATED: u16 = 0x0200;
-/// The flags "recursion desired" and "checking disabled", which a reply repeats.
-const REPEATED: u16 = 0x0110;
-/// The flag of EDNS that asks for DNSSEC. A reply repeats it too.
-const DNSSEC_OK: u16 = 0x8000;
 
 /// Why a query gets no records.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ErrorCode {
-    Format = 1,
-    ServerFailure = 2,
-    NoSuchName = 3,
-    NotImplemented = 4,
-    Refused = 5,
-    BadVersion = 16,
-}
+pub type ErrorCode = hickory_proto::op::ResponseCode;
 
 /// One record of an answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,18 +35,16 @@ pub enum Record {
 }
 
 /// A query, as far as it could be read.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct DnsQuery {
-    id: u16,
-    flags: u16,
-    /// The bytes of the question. A reply repeats them, because resolvers vary the case and compare it.
-    question: Vec<u8>,
+    head: Metadata,
+    /// A reply repeats the question, with the case of its name, because resolvers vary that and compare it.
+    question: Option<Query>,
+    edns: Option<Edns>,
     /// The labels of the name, in lower case.
     pub labels: Vec<String>,
     /// The type that is asked for.
-    pub kind: u16,
-    /// The size that the client offers, and its flags.
-    edns: Option<(u16, u16)>,
+    pub kind: RecordType,
     /// Set if the query is refused without a lookup in the zone.
     pub error: Option<ErrorCode>,
 }
@@ -84,217 +52,119 @@ pub struct DnsQuery {
 impl DnsQuery {
     /// Returns `None` for anything that must get no reply.
     pub fn read(bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader(bytes);
-        let mut query = Self {
-            id: reader.number()?,
-            flags: reader.number()?,
-            ..Self::default()
-        };
-        let counts = [reader.number()?, reader.number()?, reader.number()?, reader.number()?];
-        if query.flags & RESPONSE != 0 {
+        let head = Header::from_bytes(bytes).ok()?.metadata;
+        if head.message_type == MessageType::Response {
             return None;
         }
-        query.error = match query.read_sections(reader, counts) {
-            _ if query.flags & OPCODE != 0 => Some(ErrorCode::NotImplemented),
-            None => Some(ErrorCode::Format),
-            Some(refusal) => refusal.err(),
+        let (questions, edns) = Message::from_vec(bytes).map_or_default(|message| (message.queries, message.edns));
+        let question = <[Query; 1]>::try_from(questions).ok().map(|[one]| one);
+        let error = match &question {
+            _ if head.op_code != OpCode::Query => Some(ErrorCode::NotImp),
+            _ if edns.as_ref().is_some_and(|edns| edns.version() > 0) => Some(ErrorCode::BADVERS),
+            None => Some(ErrorCode::FormErr),
+            Some(one) if !matches!(one.query_class, DNSClass::IN | DNSClass::ANY) => Some(ErrorCode::Refused),
+            Some(one) if matches!(one.query_type, RecordType::AXFR | RecordType::IXFR) => Some(ErrorCode::Refused),
+            Some(_) => None,
         };
-        Some(query)
-    }
-
-    /// Returns `None` if the bytes are malformed.
-    fn read_sections(&mut self, mut reader: Reader<'_>, counts: [u16; 4]) -> Option<Result<(), ErrorCode>> {
-        let mut class = 0;
-        let mut version = 0;
-        for _ in 0..counts[0] {
-            let start = reader.0;
-            let (labels, is_whole) = reader.name()?;
-            self.kind = reader.number()?;
-            class = reader.number()?;
-            if counts[0] == 1 && is_whole {
-                self.labels = labels
-                    .iter()
-                    .map(|label| String::from_utf8_lossy(label).to_ascii_lowercase())
-                    .collect();
-                self.question = start[..start.len() - reader.0.len()].to_vec();
-            }
-        }
-        for _ in 0..counts[1..].iter().copied().map(u32::from).sum::<u32>() {
-            let (owner, _) = reader.name()?;
-            let [kind, size, code_and_version, flags, length] = [(); 5].map(|()| reader.number());
-            reader.take(length?.into())?;
-            if kind? == OPT {
-                version = code_and_version? & 0xff;
-                if self.edns.replace((size?, flags?)).is_some() || !owner.is_empty() {
-                    return None;
-                }
-            }
-        }
-        Some(match class {
-            _ if version > 0 => Err(ErrorCode::BadVersion),
-            _ if self.question.is_empty() => Err(ErrorCode::Format),
-            INTERNET | ANY if !matches!(self.kind, AXFR | IXFR) => Ok(()),
-            _ => Err(ErrorCode::Refused),
+        let labels = question.iter().flat_map(|one| one.name.iter());
+        let labels = labels.map(|label| String::from_utf8_lossy(label).to_ascii_lowercase());
+        Some(Self {
+            head,
+            labels: labels.collect(),
+            kind: question.as_ref().map_or(RecordType::ANY, Query::query_type),
+            question,
+            edns,
+            error,
         })
     }
 
     /// The most bytes that a reply over UDP may have.
     pub fn datagram_limit(&self) -> u16 {
-        self.edns
-            .map_or(0, |(size, _)| size)
-            .clamp(PLAIN_REPLY_BYTES, LONGEST_DATAGRAM)
+        let offered = self.edns.as_ref().map_or(0, Edns::max_payload);
+        offered.clamp(PLAIN_REPLY_BYTES, LONGEST_DATAGRAM)
     }
 
     /// The reply of at most `limit` bytes. Additional records are left out first, which needs no flag (RFC 2181, section
     /// 9). If answers are left out too, the reply keeps as many as fit, because some clients never ask again over TCP.
     pub fn reply(&self, found: Result<Vec<Record>, ErrorCode>, limit: u16) -> Vec<u8> {
-        let code = found.as_ref().err().map_or(0, |code| *code as u16);
-        let is_from_zone = matches!(found, Ok(_) | Err(ErrorCode::NoSuchName));
-        let records = found.unwrap_or_default();
-        let opt = self.edns.map_or_else(Vec::new, |(_, flags)| {
-            let fields = [OPT, QUERY_BYTES, (code >> 4) << 8, flags & DNSSEC_OK, 0];
-            [0].into_iter()
-                .chain(fields.into_iter().flat_map(u16::to_be_bytes))
-                .collect()
+        let mut reply = Message::response(self.head.id, self.head.op_code);
+        reply.metadata = Metadata::response_from_request(&self.head);
+        reply.metadata.authoritative = matches!(found, Ok(_) | Err(ErrorCode::NXDomain));
+        reply.metadata.response_code = found.as_ref().err().copied().unwrap_or(ErrorCode::NoError);
+        reply.queries.extend(self.question.clone());
+        reply.edns = self.edns.as_ref().map(|theirs| {
+            let mut ours = Edns::new();
+            ours.set_max_payload(QUERY_BYTES)
+                .set_dnssec_ok(theirs.flags().dnssec_ok);
+            ours
         });
-        let bytes = [&[0; HEADER_BYTES][..], &self.question].concat();
-        let mut writer = Writer {
-            bytes,
-            size_limit: usize::from(limit) - opt.len(),
-        };
-        let mut answers = 0;
-        let mut targets = Vec::new();
-        for record in &records {
-            let start = writer.bytes.len();
-            if !writer.add(&record.bytes(&pointer(HEADER_BYTES))) {
-                break;
-            }
-            answers += 1;
-            match record {
-                Record::Service { addresses, .. } => targets.push((start + SRV_TARGET_OFFSET, addresses)),
-                // The server has the name of the zone, which is that of the question.
-                Record::NameServer(addresses) => targets.push((HEADER_BYTES, addresses)),
-                Record::Address(_) | Record::Authority => {}
-            }
+        let owner = self.question.as_ref().map_or_default(|one| one.name.clone());
+        for record in found.unwrap_or_default() {
+            record.add_to(&mut reply, &owner);
         }
-        let is_truncated = answers < records.len();
         // The SOA record tells a resolver for how long it may keep a negative answer (RFC 2308).
-        let has_authority = is_from_zone && records.is_empty() && writer.add(&Record::Authority.bytes(ZONE));
-        let mut additional = usize::from(!opt.is_empty());
-        for (target, addresses) in targets
-            .into_iter()
-            .filter(|(at, _)| !is_truncated && *at <= usize::from(!POINTER))
-        {
-            let all: Vec<u8> = addresses
-                .iter()
-                .flat_map(|ip| Record::Address(*ip).bytes(&pointer(target)))
-                .collect();
-            additional += if writer.add(&all) { addresses.len() } else { 0 };
+        if reply.metadata.authoritative && reply.answers.is_empty() {
+            reply
+                .authorities
+                .push(rr::Record::from_rdata(name(ZONE), TTL, authority()));
         }
-        let flag = |is_set: bool, flag: u16| if is_set { flag } else { 0 };
-        let flags = RESPONSE | self.flags & (OPCODE | REPEATED) | code & 0xf;
-        let flags = flags | flag(is_from_zone, AUTHORITATIVE) | flag(is_truncated, TRUNCATED);
-        let questions = u16::from(!self.question.is_empty());
-        let header = [
-            self.id,
-            flags,
-            questions,
-            answers as u16,
-            has_authority.into(),
-            additional as u16,
-        ];
-        writer.bytes[..HEADER_BYTES].copy_from_slice(header.map(u16::to_be_bytes).as_flattened());
-        [writer.bytes, opt].concat()
+        let whole = encode(&reply, limit);
+        if Header::from_bytes(&whole).is_ok_and(|header| !header.metadata.truncation) {
+            return whole;
+        }
+        reply.additionals.clear();
+        encode(&reply, limit)
     }
 }
 
-const ZONE: &[u8] = b"\x05pando\0";
-/// In an SRV record, the target follows a pointer, ten bytes that every record has, and three numbers.
-const SRV_TARGET_OFFSET: usize = 2 + 10 + 6;
+/// Leaves out the records that do not fit, and then sets the flag for that.
+fn encode(reply: &Message, limit: u16) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut encoder = BinEncoder::new(&mut bytes);
+    encoder.set_max_size(limit);
+    // This cannot fail, because the header and one question fit into any reply.
+    _ = reply.emit(&mut encoder);
+    encoder.trim();
+    bytes
+}
+
+const ZONE: &str = "pando";
 
 /// Whether a name with dots fits into a record.
-pub fn is_name(name: &str) -> bool {
-    name.len() + 2 <= NAME_BYTES && name.split('.').all(|label| (1..=LABEL_BYTES).contains(&label.len()))
+pub fn is_name(text: &str) -> bool {
+    Name::from_labels(text.split('.').map(str::as_bytes)).is_ok()
+}
+
+fn name(text: &str) -> Name {
+    Name::from_labels(text.split('.').map(str::as_bytes)).unwrap_or_default()
+}
+
+fn authority() -> RData {
+    // Only the last number matters, because no other server copies the zone.
+    let contact = name("hostmaster.pando");
+    RData::SOA(rdata::SOA::new(name(ZONE), contact, 1, 3_600, 600, 86_400, TTL))
 }
 
 impl Record {
-    fn bytes(&self, owner: &[u8]) -> Vec<u8> {
-        let (kind, data) = match self {
-            Self::Address(IpAddr::V4(address)) => (A, address.octets().to_vec()),
-            Self::Address(IpAddr::V6(address)) => (AAAA, address.octets().to_vec()),
-            Self::Service { port, target, .. } => {
-                let priority = 0;
-                let weight = 1;
-                let numbers = [priority, weight, *port].into_iter().flat_map(u16::to_be_bytes);
-                let labels = target
-                    .split('.')
-                    .flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
-                (SRV, numbers.chain(labels).chain([0]).collect())
-            }
-            Self::NameServer(_) => (NS, ZONE.to_vec()),
-            Self::Authority => {
-                // Only the last number matters, because no other server copies the zone.
-                let numbers = [1, 3_600, 600, 86_400, TTL].map(u32::to_be_bytes);
-                (SOA, [ZONE, b"\x0ahostmaster", ZONE, numbers.as_flattened()].concat())
+    fn add_to(self, reply: &mut Message, owner: &Name) {
+        let record = |owner: &Name, data| rr::Record::from_rdata(owner.clone(), TTL, data);
+        let (data, host, addresses) = match self {
+            Self::Address(address) => (address.into(), Name::root(), Vec::new()),
+            Self::Authority => (authority(), Name::root(), Vec::new()),
+            Self::NameServer(addresses) => (RData::NS(rdata::NS(name(ZONE))), name(ZONE), addresses),
+            Self::Service {
+                port,
+                target,
+                addresses,
+            } => {
+                let (priority, weight) = (0, 1);
+                let service = rdata::SRV::new(priority, weight, port, name(&target));
+                (RData::SRV(service), name(&target), addresses)
             }
         };
-        let length = (data.len() as u16).to_be_bytes();
-        [
-            owner,
-            &kind.to_be_bytes(),
-            &INTERNET.to_be_bytes(),
-            &TTL.to_be_bytes(),
-            &length,
-            &data,
-        ]
-        .concat()
-    }
-}
-
-fn pointer(offset: usize) -> [u8; 2] {
-    (POINTER | offset as u16).to_be_bytes()
-}
-
-struct Writer {
-    bytes: Vec<u8>,
-    size_limit: usize,
-}
-
-impl Writer {
-    /// Appends the bytes if all of them fit.
-    fn add(&mut self, bytes: &[u8]) -> bool {
-        let fits = self.bytes.len() + bytes.len() <= self.size_limit;
-        if fits {
-            self.bytes.extend_from_slice(bytes);
-        }
-        fits
-    }
-}
-
-struct Reader<'b>(&'b [u8]);
-
-impl<'b> Reader<'b> {
-    fn take(&mut self, length: usize) -> Option<&'b [u8]> {
-        self.0.split_off(..length)
-    }
-
-    fn number(&mut self) -> Option<u16> {
-        Some(u16::from_be_bytes(self.take(2)?.try_into().ok()?))
-    }
-
-    /// The labels of a name, and whether they are all. A pointer is not followed: the first name has nothing to point to.
-    fn name(&mut self) -> Option<(Vec<&'b [u8]>, bool)> {
-        let mut labels = Vec::new();
-        let before = self.0.len();
-        while before - self.0.len() < NAME_BYTES {
-            match usize::from(self.take(1)?[0]) {
-                0 => return Some((labels, true)),
-                length @ ..=LABEL_BYTES => labels.push(self.take(length)?),
-                0xc0.. => return self.take(1).map(|_| (labels, false)),
-                _ => return None,
-            }
-        }
-        None
+        reply.answers.push(record(owner, data));
+        let of_host = addresses.into_iter().map(|address| record(&host, address.into()));
+        reply.additionals.extend(of_host);
     }
 }
 
@@ -302,6 +172,7 @@ impl<'b> Reader<'b> {
 mod tests {
     use super::*;
 
+    const HEADER_BYTES: usize = 12;
     const QUESTION: &[u8] = b"\x03WeB\x05pando\0\0\x21\0\x01";
 
     fn query(opts: &[(u16, u8)]) -> Vec<u8> {
@@ -329,7 +200,7 @@ mod tests {
     #[test]
     fn a_long_reply_loses_its_additional_records_first_and_keeps_the_answers_that_fit() {
         assert_eq!(reply_for(9, &[]), (false, 9, 9));
-        assert_eq!(reply_for(12, &[]), (false, 12, 3));
+        assert_eq!(reply_for(12, &[]), (false, 12, 0));
         assert_eq!(reply_for(100, &[]), (true, 13, 0));
         assert_eq!(reply_for(100, &[(0, 0)]), (true, 13, 1));
         assert_eq!(reply_for(100, &[(8_192, 0)]), (false, 100, 101));
@@ -343,16 +214,16 @@ mod tests {
         for length in 0..whole.len() {
             assert_eq!(
                 error(&whole[..length]),
-                (length >= HEADER_BYTES).then_some(Some(ErrorCode::Format))
+                (length >= HEADER_BYTES).then_some(Some(ErrorCode::FormErr))
             );
         }
-        assert_eq!(error(&query(&[(1_232, 1)])), Some(Some(ErrorCode::BadVersion)));
-        assert_eq!(error(&query(&[(512, 0), (512, 0)])), Some(Some(ErrorCode::Format)));
+        assert_eq!(error(&query(&[(1_232, 1)])), Some(Some(ErrorCode::BADVERS)));
+        assert_eq!(error(&query(&[(512, 0), (512, 0)])), Some(Some(ErrorCode::FormErr)));
         assert_eq!(error(&DnsQuery::read(&whole).unwrap().reply(Ok(Vec::new()), 512)), None);
         for (at, byte) in (0..whole.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
             let mut changed = whole.clone();
             changed[at] = byte;
-            let reply = DnsQuery::read(&changed).map(|query| query.reply(Err(ErrorCode::NoSuchName), 512));
+            let reply = DnsQuery::read(&changed).map(|query| query.reply(Err(ErrorCode::NXDomain), 512));
             assert!(reply.is_none_or(|reply| reply[..2] == changed[..2] && reply.len() <= 512));
         }
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use hickory_proto::rr::RecordType::{self, A, AAAA, ANY, NS, SOA, SRV};
 use pando_node_api::{Api, Caller};
 use pando_node_host::transport::host_names;
 use pando_protocol::ids::{ChildId, Path};
@@ -16,7 +17,7 @@ use rand::seq::SliceRandom;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::message::{A, AAAA, ANY, ErrorCode, NS, Record, SOA, SRV, TTL, is_name};
+use super::message::{ErrorCode, Record, TTL, is_name};
 
 /// An answer names at most this many instances, which are chosen at random.
 const MOST_INSTANCES: usize = 100;
@@ -59,8 +60,8 @@ impl ClusterZone {
     }
 
     /// The records of a type. A node that cannot know them fails, so that the resolver asks another node.
-    pub async fn answer(&self, labels: &[String], kind: u16) -> Result<Vec<Record>, ErrorCode> {
-        let is_asked = |one: u16| kind == one || kind == ANY;
+    pub async fn answer(&self, labels: &[String], kind: RecordType) -> Result<Vec<Record>, ErrorCode> {
+        let is_asked = |one: RecordType| kind == one || kind == ANY;
         if labels == ["pando"] {
             return Ok(self.apex(is_asked).await);
         }
@@ -101,14 +102,14 @@ impl ClusterZone {
             }
         }
         if records.is_empty() && lacks_some {
-            Err(ErrorCode::ServerFailure)
+            Err(ErrorCode::ServFail)
         } else {
             Ok(records)
         }
     }
 
     /// The records of the name `pando`. It also names this server, because every name below it may belong to a tree.
-    async fn apex(&self, is_asked: impl Fn(u16) -> bool) -> Vec<Record> {
+    async fn apex(&self, is_asked: impl Fn(RecordType) -> bool) -> Vec<Record> {
         let addresses = match self.listens_on {
             Some(address) => vec![address],
             None => resolve(host_of(&self.advertise).into()).await.1,
@@ -131,14 +132,14 @@ impl ClusterZone {
         let (labels, port) = match &labels[..] {
             // These names have no records, but an error would deny the names below them too.
             ["pando", .., "_tcp"] => return Ok(Vec::new()),
-            ["pando", path @ ..] if path.iter().any(|label| label.contains('/')) => return Err(ErrorCode::NoSuchName),
-            ["pando", path @ .., "_tcp", port] => (path, Some(port.strip_prefix('_').ok_or(ErrorCode::NoSuchName)?)),
+            ["pando", path @ ..] if path.iter().any(|label| label.contains('/')) => return Err(ErrorCode::NXDomain),
+            ["pando", path @ .., "_tcp", port] => (path, Some(port.strip_prefix('_').ok_or(ErrorCode::NXDomain)?)),
             ["pando", path @ ..] => (path, None),
             _ => return Err(ErrorCode::Refused),
         };
         let path: Path = format!("/{}", labels.join("/"))
             .parse()
-            .map_err(|_| ErrorCode::NoSuchName)?;
+            .map_err(|_| ErrorCode::NXDomain)?;
         let routes = self.routes().await?;
         let Some(service) = routes
             .services
@@ -168,7 +169,7 @@ impl ClusterZone {
             .ok()
             .and_then(Result::ok)
             .map(|routes| routes.clone())
-            .ok_or(ErrorCode::ServerFailure)
+            .ok_or(ErrorCode::ServFail)
     }
 
     /// A voter that has not caught up since its start asks the leader, because its own state may be days old.
@@ -210,13 +211,13 @@ impl ClusterZone {
             }
             recent.asked = Some(Instant::now());
         }
-        let rows = recent.rows.as_ref().ok_or(ErrorCode::ServerFailure)?.iter();
+        let rows = recent.rows.as_ref().ok_or(ErrorCode::ServFail)?.iter();
         let mut rows: Vec<_> = rows
             .filter(|row| row.path.is_within(path) || (path.is_within(&row.path) && own_path(row, routes) == *path))
             .collect();
         // A service has a name even while it has no worker, and an error would deny the names below this one too.
         if rows.is_empty() && !routes.services.iter().any(|service| service.path.is_within(path)) {
-            return Err(ErrorCode::NoSuchName);
+            return Err(ErrorCode::NXDomain);
         }
         rows.retain(|row| row.ready && row.path.depth() <= path.depth() + 1);
         rows.retain(|row| port.is_none_or(|port| row.ports.contains_key(port)));

@@ -50,7 +50,10 @@ fn content_of(name: &str, archive: &[u8]) -> io::Result<String> {
 }
 
 fn zstd_frame(content: &[u8]) -> Vec<u8> {
-    ruzstd::encoding::compress_to_vec(content, ruzstd::encoding::CompressionLevel::Fastest)
+    let mut frame = zstd::Encoder::new(Vec::new(), 1).unwrap();
+    frame.include_checksum(true).unwrap();
+    frame.write_all(content).unwrap();
+    frame.finish().unwrap()
 }
 
 #[test]
@@ -172,7 +175,7 @@ fn all_frames_of_zstd_are_read_and_checked() {
         assert!(content_of("a", &whole[..length]).is_err(), "{length}");
     }
     *whole.last_mut().unwrap() ^= 1;
-    assert!(content_of("a", &whole).unwrap_err().to_string().contains("damaged"));
+    assert!(content_of("a", &whole).unwrap_err().to_string().contains("checksum"));
 }
 
 #[test]

@@ -2,29 +2,28 @@
 
 use std::net::IpAddr;
 
-use ureq::http::Uri;
-use ureq::{Proxy, ProxyProtocol};
+use reqwest::Url;
 
 /// Looks up a variable of the environment.
 pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Chooses the proxy for a URL from environment variables such as `https_proxy`, or returns `None` for a direct
 /// connection. An error never quotes a variable's value, which may hold a password.
-pub fn proxy_for(url: &Uri, variables: Variables<'_>) -> Result<Option<Proxy>, String> {
+pub(super) fn proxy_for(url: &Url, variables: Variables<'_>) -> Result<Option<Url>, String> {
     let first_set = |names: &[&'static str]| {
         names
             .iter()
             .find_map(|name| Some((*name, variables(name).filter(|value| !value.trim().is_empty())?)))
     };
-    let (own, usual_port) = match url.scheme_str() {
-        Some("https") => (["https_proxy", "HTTPS_PROXY"], 443),
-        _ => (["http_proxy", "HTTP_PROXY"], 80),
+    let own = match url.scheme() {
+        "https" => ["https_proxy", "HTTPS_PROXY"],
+        _ => ["http_proxy", "HTTP_PROXY"],
     };
     let Some((name, value)) = first_set(&own).or_else(|| first_set(&["all_proxy", "ALL_PROXY"])) else {
         return Ok(None);
     };
     let host = url
-        .host()
+        .host_str()
         .unwrap_or_default()
         .trim_matches(['[', ']'])
         .trim_end_matches('.')
@@ -35,15 +34,15 @@ pub fn proxy_for(url: &Uri, variables: Variables<'_>) -> Result<Option<Proxy>, S
     let mut entries = exceptions
         .split([',', ' ', '\t'])
         .chain(["localhost", "127.0.0.0/8", "::1"]);
-    if entries.any(|entry| covers(entry, &host, url.port_u16().unwrap_or(usual_port))) {
+    if entries.any(|entry| covers(entry, &host, url.port_or_known_default().unwrap_or_default())) {
         return Ok(None);
     }
-    let proxy = Proxy::new(value.trim()).ok();
-    match proxy.filter(|proxy| matches!(proxy.protocol(), ProxyProtocol::Http | ProxyProtocol::Https)) {
-        None => Err(format!(
-            "the node's {name} names no HTTP proxy: write http://HOST:PORT, or add the host to no_proxy"
+    let scheme = if value.contains("://") { "" } else { "http://" };
+    match Url::parse(&format!("{scheme}{}", value.trim())) {
+        Ok(proxy) if matches!(proxy.scheme(), "http" | "https") => Ok(Some(proxy)),
+        _ => Err(format!(
+            "the variable {name} names no HTTP proxy: write http://HOST:PORT, or add the host to no_proxy"
         )),
-        proxy => Ok(proxy),
     }
 }
 
@@ -95,7 +94,7 @@ mod tests {
                 .find(|(set, _)| *set == name)
                 .map(|(_, value)| (*value).to_owned())
         };
-        Ok(proxy_for(&url.parse().unwrap(), &variables)?.map(|proxy| proxy.host().to_owned()))
+        Ok(proxy_for(&url.parse().unwrap(), &variables)?.map(|proxy| proxy.host_str().unwrap().to_owned()))
     }
 
     #[test]
