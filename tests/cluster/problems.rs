@@ -30,7 +30,6 @@ impl Watched {
 
     fn with(root: &str, children: &[(&str, &str)]) -> Self {
         let mut world = World::default();
-        world.sim.announces_versions = true;
         world.join("n1", 100, &[]);
         world.join("n2", 100, &["ssd=yes"]);
         world.apply(&written(&format!("name = 't'\n{root}"), children));

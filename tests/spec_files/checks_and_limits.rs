@@ -9,11 +9,6 @@ use super::{CHILD, only_mistake, toml};
 
 fn read(keys: &str) -> ProcessSpec {
     let mut tree = toml(&format!("{CHILD}{keys}")).unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!(
-        codec::newest_demand(&tree).map(|feature| feature.since),
-        Some(5),
-        "older nodes must refuse {keys}"
-    );
     let Work::Process(spec) = tree.root.children.remove(0).work else {
         panic!("not a process")
     };

@@ -744,7 +744,7 @@ fn each_invalid_mailbox_setting_is_reported_at_its_line_and_column() {
 
 #[test]
 fn attempts_without_end_need_a_delay_and_come_with_a_warning() {
-    let endless = "mailbox = { max_attempts = \"unlimited\" }";
+    let endless = "mailbox = { max_attempts = \"unlimited\", retry_delay = \"0s\" }";
     case(
         (CHILD, ""),
         endless,
@@ -753,7 +753,7 @@ fn attempts_without_end_need_a_delay_and_come_with_a_warning() {
         "would kill one after the other without a pause; set retry_delay",
         None,
     );
-    let delayed = "mailbox = { max_attempts = \"unlimited\", retry_delay = \"1s\" }";
+    let delayed = "mailbox = { max_attempts = \"unlimited\" }";
     let warnings = toml(&format!("{CHILD}{delayed}")).unwrap().warnings();
     let [warning] = &warnings[..] else {
         panic!("{warnings:?}")

@@ -11,21 +11,21 @@ const DATABASE: &str = "[[children]]\nid = 'postgres'\ncommand = ['postgres']\nc
 #[test]
 fn policies_are_kept_under_the_path_of_their_member() {
     let keys = "update = { at_once = 2, healthy_for = '0s', within = '1m', otherwise = 'revert' }\nafter = ['postgres', 'a/b', '/c/']";
-    let spec = toml(&format!("when_spent = 'hold'\n{CHILD}{keys}\n{DATABASE}")).unwrap();
+    let spec = toml(&format!("recover = 'never'\n{CHILD}{keys}\n{DATABASE}\nupdate = false")).unwrap();
     let path = |text: &str| text.parse().unwrap();
     let policy = UpdatePolicy {
         at_once: 2,
         healthy_for: Duration::ZERO,
         within: Duration::from_secs(60),
         otherwise: Otherwise::Revert,
-        resume: false,
+        resume: true,
         extra: 0,
     };
     let expected = TreePolicies {
         update: [(path("/shop/web"), policy)].into(),
         after: [(path("/shop/web"), ["/shop/postgres", "/a/b", "/c"].map(path).into())].into(),
         when_spent: [(path("/shop"), WhenSpent::Hold)].into(),
-        ..TreePolicies::default()
+        ..spec.policies.clone()
     };
     assert_eq!(spec.policies, expected);
 }

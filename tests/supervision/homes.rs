@@ -20,7 +20,6 @@ fn spec(keys: &str) -> TreeSpec {
 
 fn nodes() -> World {
     let mut world = World::default();
-    world.sim.announces_versions = true;
     ["n1", "n2", "n3"]
         .into_iter()
         .for_each(|node| world.join(node, 10, &[&format!("host={node}")]));
@@ -254,7 +253,7 @@ fn a_drain_starts_an_extra_worker_even_if_the_migration_job_of_the_new_version_h
         written(
             &format!("name = 't'\nenv.V = {version}"),
             &[
-                ("job", "job = true"),
+                ("job", "job = true\nretries = 0"),
                 ("web", "count = 1\nafter = 'job'\nupdate.extra = 1"),
             ],
         )
@@ -343,7 +342,6 @@ fn a_worker_that_waits_for_its_update_is_not_tied_to_a_node_that_its_new_place_e
     const LAST: &str = "/t/db/2";
     let pool = "count = 3\nupdate = { healthy_for = '1h', within = '2h' }";
     let mut world = World::default();
-    world.sim.announces_versions = true;
     world.join("n1", 1, &["disk=ssd"]);
     world.apply(&spec(pool));
     world.apply(&spec(&format!("{pool}\n{STAY}\nplace.require = ['disk=ssd']")));
@@ -357,7 +355,6 @@ fn a_later_spec_does_not_undo_the_rehome_of_a_worker_that_waits_for_its_update()
     const LAST: &str = "/t/db/2";
     let pool = "count = 3\nupdate = { healthy_for = '1h', within = '2h' }";
     let mut world = World::default();
-    world.sim.announces_versions = true;
     for node in ["n1", "n2", "n3"] {
         world.join(node, 1, &[]);
     }

@@ -15,7 +15,7 @@ fn site(version: &str) -> TreeSpec {
         ("p", &format!("count = 2\n{cwd}")),
         ("vital", "when_spent = 'escalate'"),
     ];
-    written(&format!("name = 't'\nwhen_spent = 'hold'\n{group}"), &children)
+    written(&format!("name = 't'\nrecover = 'never'\n{group}"), &children)
 }
 
 fn running() -> World {

@@ -35,7 +35,6 @@ fn cron(keys: &str) -> TreeSpec {
 
 fn with(spec: &TreeSpec) -> World {
     let mut world = World::default();
-    world.sim.announces_versions = true;
     ["n1", "n2"].into_iter().for_each(|node| world.join(node, 10, &[]));
     world.apply(spec);
     plan(&mut world);
@@ -227,7 +226,7 @@ fn a_job_run_that_may_have_begun_is_repeated_after_a_node_loss_only_if_retries_a
     ];
     for (index, end) in endings.into_iter().enumerate() {
         for (has_reported, retries) in [(true, 0), (false, 0), (true, 1)] {
-            let mut world = with(&cron(&format!("retries = {retries}")));
+            let mut world = with(&cron(&format!("retries = {retries}\nbackoff.base = '50ms'")));
             fire(&mut world);
             let node = world.node_of(JOB).unwrap();
             if has_reported {
@@ -402,7 +401,7 @@ fn a_backup_keeps_the_schedule_and_does_not_repeat_a_run() {
 
 #[test]
 fn children_after_a_job_start_when_it_has_succeeded() {
-    let mut world = with(&spec("job = true", "after = 'j'"));
+    let mut world = with(&spec("job = true\nretries = 0", "after = 'j'"));
     world.advance(ms(3_600_000));
     assert!(runs(&world) && !is_whole(&world));
     assert_eq!(

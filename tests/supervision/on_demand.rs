@@ -26,7 +26,6 @@ fn sessions(keys: &str) -> TreeSpec {
 /// The template `/t/s` with the children `a`, `b` and `c`.
 fn running(keys: &str) -> World {
     let mut world = World::default();
-    world.sim.announces_versions = true;
     for node in ["n1", "n2", "n3"] {
         world.join(node, 100, &[]);
     }
@@ -192,7 +191,7 @@ fn a_new_spec_keeps_the_spawned_children_and_updates_them_one_by_one() {
 
 #[test]
 fn spawned_children_share_one_budget_and_start_again_after_an_escalation() {
-    let mut world = running("");
+    let mut world = running("when_spent = 'escalate'");
     world.crash_times("/t/s/a", 3);
     world.crash_times("/t/s/b", 3);
     world.advance(ms(5_000));
@@ -201,7 +200,7 @@ fn spawned_children_share_one_budget_and_start_again_after_an_escalation() {
         (1, 3)
     );
 
-    let mut world = running("when_spent = 'hold'");
+    let mut world = running("");
     world.crash_times("/t/s/a", 6);
     assert_eq!((world.row("/t/s/a").state, world.row("/t/s").alive), (State::Failed, 2));
 }
@@ -269,7 +268,6 @@ pub fn exec(name: &str, child: &str) -> TreeSpec {
 #[test]
 fn an_exec_for_a_stopped_child_runs_on_the_node_of_its_last_process() {
     let mut world = World::default();
-    world.sim.announces_versions = true;
     ["n1", "n2"].into_iter().for_each(|node| world.join(node, 10, &[]));
     let on = |node: &str| written("name = 't'", &[("a", &format!("place.node = '{node}'"))]);
     world.apply(&on("n1"));

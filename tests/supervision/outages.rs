@@ -28,7 +28,6 @@ fn spec(keys: &str) -> TreeSpec {
 /// `/t/a` runs on n1 with these keys. The other nodes have room.
 fn world(keys: &str, others: &[&str]) -> World {
     let mut world = World::default();
-    world.sim.announces_versions = true;
     world.join("n1", 1, &[]);
     world.apply(&spec(keys));
     assert!(world.is_ready("/t/a"));

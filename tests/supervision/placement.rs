@@ -299,7 +299,6 @@ fn after_all_nodes_were_stopped_children_are_spread_over_those_that_come_back_to
 #[test]
 fn workers_with_the_same_port_never_share_a_node() {
     let mut world = World::default();
-    world.sim.announces_versions = true;
     let pool = |same| {
         written(
             "name = 't'",

@@ -30,7 +30,6 @@ fn web(version: &str, count: u32, keys: &str) -> TreeSpec {
 
 fn cluster(nodes: &[&str], spec: &TreeSpec) -> World {
     let mut world = World::default();
-    world.sim.announces_versions = true;
     nodes.iter().for_each(|node| world.join(node, 100, &[]));
     world.apply(spec);
     world.advance(ms(60_000));
@@ -138,12 +137,12 @@ fn two_drains_and_an_update_share_one_limit() {
 }
 
 #[test]
-fn a_pool_restarts_one_by_one_only_if_it_has_the_key_update() {
+fn a_pool_restarts_one_by_one_unless_it_has_update_false() {
     for (keys, fewest) in [
-        ("update = {}", 2),
+        ("", 2),
         ("update.at_once = 2", 1),
         ("update.extra = 1", 3),
-        ("", 0),
+        ("update = false", 0),
     ] {
         let mut world = cluster(&["n1", "n2"], &web("a", 3, keys));
         world.change(Change::Restart(path("/t/web"))).unwrap();

@@ -31,19 +31,6 @@ fn updating(keys: &str) -> World {
     world
 }
 
-/// One node that can run liveness checks.
-fn with_new_node() -> World {
-    let mut world = World::new(&["n1"]);
-    let (node, known) = world.sim.cluster.nodes.get_min().cloned().unwrap();
-    world.command(Command::NodeKnows {
-        node,
-        session: known.current.unwrap(),
-        rules: RULES,
-        enforces: None,
-    });
-    world
-}
-
 /// The version of each worker, or `-` if it is not ready.
 fn versions(world: &World) -> String {
     let cluster = &world.sim.cluster;
@@ -109,8 +96,8 @@ fn diff_shows_how_many_workers_an_update_replaces_at_once_and_changing_that_rest
         [Some(2); 3]
     );
     assert_eq!((world.apply(&next), versions(&world).as_str()), (predicted, "bba"));
-    world.apply(&web("c", 3, ""));
-    assert_eq!(versions(&world), "ccc", "without the key, a spec is applied at once");
+    world.apply(&web("c", 3, "update = false"));
+    assert_eq!(versions(&world), "ccc", "without updates, a spec is applied at once");
 }
 
 #[test]
@@ -193,7 +180,7 @@ fn an_update_halts_if_the_new_version_crashes_after_its_probation() {
 
 #[test]
 fn a_wrong_liveness_check_reaches_only_the_first_worker() {
-    let mut world = with_new_node();
+    let mut world = World::new(&["n1"]);
     world.apply(&web("a", 3, HALT));
     world.apply(&web("a", 3, "update.within = '20s'\nalive.tcp = 1"));
     for _ in 0..3 {
@@ -346,22 +333,22 @@ fn ten_specs_are_kept_and_the_last_complete_one_outlasts_any_number_of_broken_on
 fn each_revert_goes_further_back_even_to_a_spec_from_before_the_upgrade() {
     let mut world = World::new(&["n1"]);
     world.sim.cluster.head.rules = 4;
-    world.apply(&web("a", 1, ""));
+    world.apply(&web("a", 1, "update = false"));
     world.command(Command::RaiseRules(5));
-    world.apply(&web("b", 1, ""));
+    world.apply(&web("b", 1, "update = false"));
     world
         .change(Change::Scale {
             pool: path("/t/web"),
             count: 2,
         })
         .unwrap();
-    world.apply(&web("c", 1, ""));
+    world.apply(&web("c", 1, "update = false"));
     assert_eq!([None, None].map(|to| revert(&mut world, to).unwrap()), ["bb", "a"]);
 }
 
 #[test]
 fn an_update_waits_for_the_first_liveness_check_of_each_new_worker() {
-    let mut world = with_new_node();
+    let mut world = World::new(&["n1"]);
     world.apply(&web("a", 3, "alive.tcp = 1"));
     world.apply(&web("b", 3, "update = {}\nalive.tcp = 1"));
     assert_eq!(after(&mut world, 40_000), "baa");
@@ -383,7 +370,7 @@ fn an_update_waits_for_the_first_liveness_check_of_each_new_worker() {
 #[test]
 fn a_version_that_has_passed_no_liveness_check_by_its_deadline_halts_the_update() {
     for (every, blames_the_spec) in [("20s", true), ("3s", false)] {
-        let (mut world, alive) = (with_new_node(), format!("alive = {{ tcp = 1, every = '{every}' }}"));
+        let (mut world, alive) = (World::new(&["n1"]), format!("alive = {{ tcp = 1, every = '{every}' }}"));
         world.apply(&web("a", 3, &alive));
         world.apply(&web(
             "b",

@@ -13,7 +13,6 @@ use super::*;
 
 fn world() -> World {
     let mut world = World::under(RULES, &[]);
-    world.sim.announces_versions = true;
     for node in ["n1", "n10", "n2"] {
         world.join(node, 100, &[]);
     }

@@ -6,7 +6,7 @@ fn release(version: u32) -> TreeSpec {
     let server = "count = 2\nafter = 'j'\nupdate = { healthy_for = '1s', otherwise = 'revert' }";
     written(
         &format!("name = 't'\nenv.VERSION = {version}"),
-        &[("j", "job = true"), ("web", server)],
+        &[("j", "job = true\nretries = 0"), ("web", server)],
     )
 }
 

@@ -223,11 +223,11 @@ fn a_restart_a_start_or_a_changed_spec_ends_the_pause_at_once() {
     let remedies: [(Remedy, [bool; 2]); 5] = [
         (|world, _, failed| world.restart(failed), [true, true]),
         (
-            |world, root, _| _ = world.apply(&written(root, &[("a", "cwd = 'new'"), ("b", "")])),
+            |world, root, _| _ = world.apply(&stored(root, &[("a", "cwd = 'new'"), ("b", "")])),
             [true, true],
         ),
         (
-            |world, root, _| _ = world.apply(&written(root, &[("a", ""), ("b", "cwd = 'new'")])),
+            |world, root, _| _ = world.apply(&stored(root, &[("a", ""), ("b", "cwd = 'new'")])),
             [false, true],
         ),
         (

@@ -30,7 +30,7 @@ fn a_notice_describes_its_letter_in_json_and_leaves_out_a_large_payload() {
 
 #[test]
 fn each_cause_of_a_dead_letter_gives_one_notice() {
-    let mut queue = Queue::new(&format!("{TELLS}, max_attempts = 1"));
+    let mut queue = Queue::new(&format!("{TELLS}, max_attempts = 1, max_node_losses = 2"));
     queue.add_target(10);
     queue.send(&["n1"]);
     queue.lose_node();

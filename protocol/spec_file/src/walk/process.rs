@@ -213,12 +213,12 @@ impl SpecReader<'_> {
         Some(mailbox)
     }
 
-    /// Reads `max_crashes`. The value `"unlimited"` leaves it unset.
-    pub fn crashes(&mut self, element: &Element) -> Option<u32> {
-        match self.attempts(element)? {
+    /// Reads `max_crashes`. The value `"unlimited"` unsets it.
+    pub fn crashes(&mut self, element: &Element) -> Option<Option<u32>> {
+        Some(match self.attempts(element)? {
             Attempts::Limited(most) => Some(most),
             Attempts::Unlimited => None,
-        }
+        })
     }
 
     pub fn attempts(&mut self, element: &Element) -> Option<Attempts> {

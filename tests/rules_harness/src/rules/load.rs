@@ -97,10 +97,14 @@ impl Load {
     /// A node with the label `zone=a` asks for a session.
     pub fn join(&self, node: &str, slots: u32) -> Command {
         let request = Runner::new(node, slots, &["zone=a"]).request(Vec::new());
-        Command::GrantSession(SessionRequest {
-            nonce: self.commands,
-            ..request
-        })
+        Command::GrantKnownSession {
+            request: SessionRequest {
+                nonce: self.commands,
+                ..request
+            },
+            rules: RULES,
+            enforces: None,
+        }
     }
 
     /// The lease of a node ends.

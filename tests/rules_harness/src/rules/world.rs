@@ -26,9 +26,7 @@ pub struct World {
 impl Default for World {
     /// A cluster without nodes that follows the newest rules.
     fn default() -> Self {
-        let mut world = Self::at_first_version();
-        world.command(Command::RaiseRules(pando_supervision::RULES));
-        world
+        Self::under(pando_supervision::RULES, &[])
     }
 }
 
@@ -47,7 +45,7 @@ impl World {
         world
     }
 
-    /// Like [`Self::new`], but the log raises the rules to this version, and the nodes announce theirs.
+    /// Like [`Self::new`], but the log raises the rules to this version.
     pub fn under(rules: u32, nodes: &[&str]) -> Self {
         let mut world = Self::at_first_version();
         world.sim.announces_versions = true;
