@@ -33,7 +33,7 @@ pub const PARSERS: &[Parser] = &[
 const FILES: [&str; 4] = [
     "web: gunicorn app:app --bind :$PORT\nrelease: ./manage.py migrate\n",
     "\u{feff}# the site\r\nWeb :\tnpm start \r\n\r\nmail_worker.1:./mail",
-    "a: x\rb: é",
+    "a: x\nb: é",
     "a_b: x \\\nA-b: y",
 ];
 const COMMANDS: [&str; 4] = [

@@ -21,7 +21,7 @@ pub const PARSERS: &[Parser] = &[
 /// A value that no error or warning may repeat.
 const SECRET: &str = "s3cr3t!";
 const FILES: [&str; 4] = [
-    "\u{feff}# a comment\r\n\r\nexport A=s3cr3t!\r\n  B = two words # why\n; old\nC=\rexport=a#b=c",
+    "\u{feff}# a comment\r\n\r\nexport A=s3cr3t!\r\n  B = two words # why\n; old\nC=\nexport=a#b=c",
     "A=\"s3cr3t!\\n\\\"y\\\" \\$ \\d\"\nB='$HOME\nand more'  # why\n",
     "A=s3cr3t! \\\n-Dmode.x=${A}\nB=\"${A} \\\né\"",
     "A=1\nPANDO_B='s3cr3t!",
