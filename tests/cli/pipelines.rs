@@ -43,7 +43,7 @@ async fn secrets_come_from_a_file_and_stay_out_of_a_diff() {
         assert!(error.contains(why) && !error.contains("secret"), "{error}");
     }
     spec_file(&cluster, "plain.env", "# This environment uses the defaults.\n");
-    pando(&cluster, "check --var key=1 --var-file plain.env").with_code(0);
+    pando(&cluster, "check --var key=1 --var-file plain.env").with_code(2);
 
     fs::create_dir(cluster.folder().join("app")).unwrap();
     spec_file(

@@ -47,7 +47,7 @@ pub struct SendCommand {
     /// Send the contents of this file as one message; `-` is standard input
     #[arg(long, group = "what")]
     file: Option<PathBuf>,
-    /// Send each line of this file as a message, without its line end or a byte order mark; `-` is standard input
+    /// Send each line of this file that is not blank as a message, without its line end or a byte order mark; `-` is standard input
     #[arg(long, group = "what", value_name = "FILE")]
     lines: Option<PathBuf>,
     /// With --lines: leave out the first N lines, which were sent before

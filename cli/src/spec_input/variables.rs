@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
-use pando_protocol::input::decode_text;
 use pando_protocol::on_demand::assignments;
 use pando_protocol::spec::MAX_COMMAND_BYTES;
 use pando_protocol::variable_file::VariableFile;
@@ -74,9 +73,10 @@ fn parse(source: impl Read) -> Result<VariableFile> {
         .take(MAX_COMMAND_BYTES as u64 + 1)
         .read_to_end(&mut content)
         .context("cannot be read")?;
+    let file = VariableFile::parse(&content).map_err(|why| anyhow!(why))?;
     // This is what a locked password manager or `echo "$UNSET"` delivers. The defaults must not replace the secrets then.
-    if decode_text(&content).is_ok_and(|text| text.trim().is_empty()) {
-        bail!("it is empty: check the command that makes it, or leave the flag out");
+    if file.variables.is_empty() {
+        bail!("it is empty, or has only comments: check the command that makes it, or leave the flag out");
     }
-    VariableFile::parse(&content).map_err(|why| anyhow!(why))
+    Ok(file)
 }

@@ -118,7 +118,7 @@ fn messages(cluster: &Cluster, curl: &Curl) {
     );
     for accepted in [2, 0] {
         assert_eq!(
-            keyed.send("POST /v1/lines/t/w", "\u{feff}two\r\nthree").ok()["accepted"],
+            keyed.send("POST /v1/lines/t/w", "\u{feff}two\r\n \r\nthree\n\n").ok()["accepted"],
             accepted
         );
     }

@@ -122,7 +122,7 @@ impl<'c> BulkSender<'c> {
                 self.tally.add(batch.first, batch.last(), sent.accepted, sent.known);
                 self.tally.duplicates += sent.known_as;
                 self.tally.due = self.tally.due.max(sent.due);
-                self.tally.add_dropped(batch.first, sent.dropped);
+                self.tally.add_dropped(&batch, sent.dropped);
                 self.show();
                 Ok(())
             }
@@ -138,7 +138,7 @@ impl<'c> BulkSender<'c> {
     fn name_line(&mut self, batch: &LineBatch, failure: Failure) -> Failure {
         match failure.rejection() {
             Some(Rejection::BadMessage { index, why }) => {
-                let line = batch.first + index;
+                let line = batch.line_of(*index);
                 Failure::refused(anyhow::anyhow!(
                     "line {line} is refused, and so is the rest of its batch: {why}"
                 ))

@@ -19,27 +19,37 @@ const BATCH_BYTES: u64 = 256 << 10;
 /// Lines that are read ahead. A slow reader is waited for line by line, so that what comes from a pipe is sent when it comes.
 const READ_AHEAD: usize = 8 * BATCH;
 
-/// Consecutive lines, each a message.
+/// Consecutive lines. Each is a message, unless it is blank.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LineBatch {
-    /// The number of its first line, from 1.
+    /// The number of its first line, from 1. That line follows the last one of the batch before, so it may be blank.
     pub first: u64,
-    /// A message for each line.
+    /// The messages. There is at least one.
     pub messages: Vec<NewMessage>,
+    /// The number of the line of each message.
+    pub numbers: Vec<u64>,
 }
 
 impl LineBatch {
     /// The number of its last line.
     pub fn last(&self) -> u64 {
-        self.first + self.messages.len() as u64 - 1
+        self.line_of(self.messages.len() as u64 - 1)
+    }
+
+    /// The number of the line of the message with this index.
+    pub fn line_of(&self, index: u64) -> u64 {
+        self.numbers.get(index as usize).copied().unwrap_or(self.first)
     }
 
     /// Its two halves; the first is the larger one.
     pub fn halves(mut self) -> (Self, Self) {
         let half = self.messages.len().div_ceil(2);
+        let messages = self.messages.split_off(half);
+        let numbers = self.numbers.split_off(half);
         let second = Self {
-            first: self.first + half as u64,
-            messages: self.messages.split_off(half),
+            first: self.last() + 1,
+            messages,
+            numbers,
         };
         (self, second)
     }
@@ -56,6 +66,8 @@ pub struct LineReader {
     /// What went wrong behind the lines that came before it.
     failed: Option<Failure>,
     skipped: u64,
+    /// The number of the last line of the batch before.
+    last: u64,
 }
 
 impl LineReader {
@@ -71,6 +83,7 @@ impl LineReader {
             held: None,
             failed: None,
             skipped: skip,
+            last: skip,
         })
     }
 
@@ -86,7 +99,7 @@ impl LineReader {
         if let Some(failure) = self.failed.take() {
             return Err(failure);
         }
-        let (first, message) = match self.held.take() {
+        let (number, message) = match self.held.take() {
             Some(line) => line,
             None => match self.coming.recv().await {
                 None => return Ok(None),
@@ -95,8 +108,9 @@ impl LineReader {
         };
         let mut bytes = message.weight();
         let mut batch = LineBatch {
-            first,
+            first: self.last + 1,
             messages: vec![message],
+            numbers: vec![number],
         };
         while batch.messages.len() < BATCH {
             match self.coming.try_recv() {
@@ -104,8 +118,9 @@ impl LineReader {
                     self.held = Some((number, message));
                     break;
                 }
-                Ok(Ok((_, message))) => {
+                Ok(Ok((number, message))) => {
                     bytes += message.weight();
+                    batch.numbers.push(number);
                     batch.messages.push(message);
                 }
                 Ok(Err(failure)) => {
@@ -115,6 +130,7 @@ impl LineReader {
                 Err(_) => break,
             }
         }
+        self.last = batch.last();
         Ok(Some(batch))
     }
 }
@@ -177,7 +193,7 @@ fn read(
                 );
                 Err(Failure::usage(too_long))
             }
-            Ok(Some(_)) if number <= skip => continue,
+            Ok(Some(line)) if number <= skip || line.trim_ascii().is_empty() => continue,
             Ok(Some(line)) => Ok((number, builder.message(number, line))),
             Ok(None) => return,
             Err(error) => Err(content::unreadable(file, &error)),
@@ -239,9 +255,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_line_becomes_a_message_including_an_empty_line_and_a_last_line_without_a_newline() {
-        let all = batches(b"one\n\nthree", 0, None).await.unwrap();
-        assert_eq!(texts(&all), ["one", "", "three"]);
+    async fn blank_lines_are_counted_but_not_sent_and_the_last_line_needs_no_newline() {
+        let all = batches(b"one\n\n \t\nfour", 0, Some("{}")).await.unwrap();
+        assert_eq!(texts(&all), ["one", "four"]);
+        let last = all.last().unwrap();
+        assert_eq!(
+            (last.last(), last.messages.last().unwrap().id.as_deref()),
+            (4, Some("4"))
+        );
         let rest = batches(b"one\n\nthree\n", 2, None).await.unwrap();
         assert_eq!(
             (texts(&rest), rest[0].first, rest[0].last()),
@@ -255,7 +276,7 @@ mod tests {
         for text in ["\u{feff}a\r\n\r\nb\r\n", "a\n\r\nb"] {
             assert_eq!(
                 texts(&batches(text.as_bytes(), 0, None).await.unwrap()),
-                ["a", "", "b"],
+                ["a", "b"],
                 "{text:?}"
             );
         }
@@ -330,10 +351,15 @@ mod tests {
     #[test]
     fn a_split_batch_keeps_its_line_numbers() {
         let messages = ["a", "b", "c"].map(NewMessage::of).to_vec();
-        let (first, second) = LineBatch { first: 11, messages }.halves();
+        let (first, second) = LineBatch {
+            first: 10,
+            messages,
+            numbers: vec![11, 12, 15],
+        }
+        .halves();
         assert_eq!(
             (first.first, first.last(), second.first, second.last()),
-            (11, 12, 13, 13)
+            (10, 12, 13, 15)
         );
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{Dropped, Duplicates};
 
+use super::lines::LineBatch;
 use super::messages;
 use crate::exit::Failure;
 use crate::human;
@@ -38,9 +39,11 @@ impl SendTally {
         join(&mut self.lines, first, last);
     }
 
-    /// Records the drops of the batch that begins with the line `first`.
-    pub fn add_dropped(&mut self, first: u64, mut dropped: Vec<Dropped>) {
-        dropped.iter_mut().for_each(|one| one.index += first - 1);
+    /// Records the drops of a batch.
+    pub fn add_dropped(&mut self, batch: &LineBatch, mut dropped: Vec<Dropped>) {
+        dropped
+            .iter_mut()
+            .for_each(|one| one.index = batch.line_of(one.index) - 1);
         self.dropped.append(&mut dropped);
     }
 

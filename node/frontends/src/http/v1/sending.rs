@@ -108,7 +108,7 @@ async fn send_message(request: ApiRequest, body: Body) -> ApiResult {
     outcome(&SentJson::with_drops(request.path()?, Some(id), sent))
 }
 
-/// Sends each line of the body as a message. Either all are accepted or none.
+/// Sends each line of the body that is not blank as a message. Either all are accepted or none.
 #[utoipa::path(
     post, path = "/v1/lines/{*path}", tag = "messages",
     params(MessageParams, KeyParams, UniqueParams, WhenParams, ContextParams),
@@ -120,11 +120,13 @@ async fn send_lines(request: ApiRequest, body: Body) -> ApiResult {
     let UniqueParams { unique } = request.params()?;
     let lines = input::message_lines(&text)
         .map_err(|why| HttpErrorKind::BadMessage.because(why))?
-        .split_inclusive(|byte| *byte == b'\n')
-        .map(|line| {
-            let line = line.strip_suffix(b"\n").unwrap_or(line);
+        .split(|byte| *byte == b'\n');
+    let lines = (0..)
+        .zip(lines)
+        .filter(|(_, line)| !line.trim_ascii().is_empty())
+        .map(|(index, line)| {
             let message = NewMessage::of(line.strip_suffix(b"\r").unwrap_or(line).to_vec());
-            Ok(unique_if(unique, message))
+            (index, Ok(unique_if(unique, message)))
         });
     let messages = labelled(&request, lines)?;
     outcome(&SentJson::with_drops(
@@ -151,9 +153,11 @@ async fn send_batch(request: ApiRequest, body: Body) -> ApiResult {
         }
         labelled(
             &request,
-            from_json::<Vec<NewMessageJson>>(&text)?
-                .into_iter()
-                .map(|message| message.decode(unique)),
+            (0..).zip(
+                from_json::<Vec<NewMessageJson>>(&text)?
+                    .into_iter()
+                    .map(|message| message.decode(unique)),
+            ),
         )
     };
     let messages = if text.len() > LARGE {
@@ -220,12 +224,12 @@ async fn sent(request: &ApiRequest, change: Change) -> ApiResult<SendOutcome> {
 /// Gives the messages the id and the headers of the request, and stops at the limits of a batch.
 fn labelled(
     request: &ApiRequest,
-    messages: impl Iterator<Item = Result<NewMessage, String>>,
+    messages: impl Iterator<Item = (u64, Result<NewMessage, String>)>,
 ) -> ApiResult<Vec<NewMessage>> {
     let (id, headers) = labels(request)?;
     let mut batch = Vec::new();
     let mut bytes = 0;
-    for (index, message) in (0..).zip(messages) {
+    for (index, message) in messages {
         let mut message = message.map_err(|why| Rejection::BadMessage { index, why })?;
         message.id = message
             .id
