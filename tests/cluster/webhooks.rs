@@ -230,6 +230,10 @@ fn a_test_call_names_the_reason_for_a_failure_but_not_the_secret_of_the_url() {
     ]);
     assert!(code == Some(1) && text.contains("the ping has failed"), "{text}");
     assert_eq!(ntfy.requests()[0].headers["authorization"], "Basic OnRrXzE=");
+
+    let unknown = Server::start("/typo", |_, _| (200, "", "OK (not found)"));
+    let (code, text) = alert(&["--test", "--ping-url", &unknown.url, "--", "true"]);
+    assert!(code == Some(1) && text.contains("knows no such check"), "{text}");
 }
 
 #[test]

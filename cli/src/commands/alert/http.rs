@@ -90,7 +90,7 @@ impl Url {
     }
 }
 
-/// Succeeds only with a status from 200 to 299.
+/// Pings a monitor. Succeeds only with a status from 200 to 299, and if the monitor knows the check.
 pub async fn get(url: &Url) -> Result<(), CallError> {
     request(url.clone(), None).await
 }
@@ -114,6 +114,7 @@ async fn request(url: Url, post: Option<Post>) -> Result<(), CallError> {
 fn send(url: &Url, post: Option<Post>) -> Result<(), CallError> {
     let unreached = |why: &str| anyhow!("the request to {} fails: {}", url.host(), url.hide_in(why));
     let client = web::client_for(&url.0, CALL_LIMIT, &web::own_variable).map_err(|why| unreached(&why))?;
+    let is_ping = post.is_none();
     let request = match post {
         None => client.get(url.0.clone()),
         Some(Post { headers, body }) => {
@@ -124,6 +125,7 @@ fn send(url: &Url, post: Option<Post>) -> Result<(), CallError> {
         }
     };
     match request.timeout(CALL_LIMIT).send() {
+        Ok(response) if response.status().is_success() && is_ping => confirm_ping(url, response),
         Ok(response) if response.status().is_success() => Ok(()),
         Ok(response) => Err(refusal(url, response)),
         Err(error) if error.is_timeout() => {
@@ -131,6 +133,21 @@ fn send(url: &Url, post: Option<Post>) -> Result<(), CallError> {
         }
         Err(error) => Err(unreached(&web::reason(error)).into()),
     }
+}
+
+/// Healthchecks answers the ping of an unknown check with the status 200, and says so only in the body.
+fn confirm_ping(url: &Url, response: Response) -> Result<(), CallError> {
+    if start_of(response) == "OK (not found)" {
+        return Err(anyhow!("{} knows no such check: correct the URL", url.host()).into());
+    }
+    Ok(())
+}
+
+/// The start of the body. The status must do if the body cannot be read.
+fn start_of(response: Response) -> String {
+    let mut start = Vec::new();
+    _ = response.take(READ_BYTES).read_to_end(&mut start);
+    String::from_utf8_lossy(&start).trim().into()
 }
 
 fn refusal(url: &Url, response: Response) -> CallError {
@@ -143,10 +160,7 @@ fn refusal(url: &Url, response: Response) -> CallError {
     if status.is_redirection() {
         why += ", and Pando follows no redirect: use the final URL, which usually begins with https://";
     } else {
-        let mut start = Vec::new();
-        // The status is reason enough if the body cannot be read.
-        _ = response.take(READ_BYTES).read_to_end(&mut start);
-        let text = url.hide_in(String::from_utf8_lossy(&start).trim());
+        let text = url.hide_in(&start_of(response));
         if !text.is_empty() {
             why += &format!(" ({})", shorten(&one_line(&text), QUOTED_BYTES));
         }
