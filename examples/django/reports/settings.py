@@ -1,6 +1,6 @@
 """Only TASKS has to do with Pando. The project signs nothing, so it has no SECRET_KEY."""
 
-TASKS = {"default": {"BACKEND": "pando.django.Backend", "OPTIONS": {"ON_COMMIT": True}}}
+TASKS = {"default": {"BACKEND": "pando.django.Backend"}}
 
 ALLOWED_HOSTS = ["127.0.0.1", "localhost"]
 DATABASES = {

@@ -7,5 +7,5 @@ from .tasks import index_page
 
 @receiver(post_save, sender=Page)
 def update_search(instance: Page, **_: object) -> None:
-    """This runs inside the transaction of the request. Without ON_COMMIT, the task would read the old title."""
+    """This runs inside the transaction of the request. The task is sent after the commit, so it reads the new title."""
     index_page.using(key=f"index-page-{instance.number}", unique=True).enqueue(instance.number)

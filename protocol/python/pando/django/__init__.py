@@ -1,6 +1,6 @@
 """Runs Django's tasks on Pando. The manual explains this in docs/task-queues.md.
 
-    TASKS = {"default": {"BACKEND": "pando.django.Backend", "OPTIONS": {"ON_COMMIT": True}}}
+    TASKS = {"default": {"BACKEND": "pando.django.Backend"}}
 """
 
 import importlib.util

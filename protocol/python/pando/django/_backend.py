@@ -20,7 +20,6 @@ from django.utils.json import normalize_json
 from .._client import Client
 from .._content import NewMessage, check_key, milliseconds
 from .._errors import Error, Refused, Reject
-from .._log import warn_once
 from .._status import Status
 from ._calls import Call, child_id, find_task, in_django, read_call, write_call
 from ._commits import after_commits, open_transactions
@@ -124,14 +123,7 @@ class Backend(BaseTaskBackend):
         return bool(await sync_to_async(self.cancel)(result_id))
 
     def _transactions_to_await(self) -> list[Any]:
-        on_commit, transactions = self.options.get("ON_COMMIT"), open_transactions()
-        if transactions and on_commit is None:
-            warn_once(
-                f"ON_COMMIT of {self.alias}",
-                "a task is sent inside a transaction, so it may read old rows, and it also runs after a rollback: "
-                f"set ON_COMMIT in the OPTIONS of TASKS[{self.alias!r}] to True to send after the commit, or to False to send at once",
-            )
-        return transactions if on_commit else []
+        return open_transactions() if self.options.get("ON_COMMIT", True) else []
 
     def _read_result(self, result_id: str, timeout: float) -> TaskResult:
         queue, status = self._status(result_id, timeout)

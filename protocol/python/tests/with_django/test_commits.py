@@ -44,7 +44,7 @@ def rolled_back(database: str) -> Iterator[None]:
 
 class Commits(unittest.TestCase):
     def setUp(self) -> None:
-        self.enterContext(options(ON_COMMIT=True))
+        self.enterContext(options())
         self.cluster = self.enterContext(pando.TestCluster({"/t/default": run_task}))
 
     def sent(self) -> list[object]:
@@ -127,7 +127,7 @@ class Commits(unittest.TestCase):
             self.assertRaises(TypeError, tasks.echo.enqueue, object())
             self.assertRaisesRegex(ValueError, "bytes", tasks.echo.enqueue, "x" * (1 << 20))
             self.assertRaisesRegex(ValueError, "ten years", tasks.echo.using(run_after=timedelta(days=4000)).enqueue)
-            with options(ON_COMMIT=True, PATH=""), mock.patch.dict(os.environ, PANDO_TREE=""):
+            with options(PATH=""), mock.patch.dict(os.environ, PANDO_TREE=""):
                 self.assertRaises(ImproperlyConfigured, tasks.echo.enqueue)
         self.assertEqual(self.sent(), [])
 
@@ -155,18 +155,12 @@ class Commits(unittest.TestCase):
             with block:
                 self.assertRaisesRegex(TransactionManagementError, "'orders'.*ON_COMMIT", tasks.echo.enqueue)
 
-    def test_without_the_option_a_task_is_sent_at_once_and_the_first_one_in_a_transaction_warns(self) -> None:
-        self.enterContext(mock.patch("pando._log._warned", set()))
-        with self.assertNoLogs("pando"):
-            with options():
-                tasks.echo.enqueue(1)
-            with options(ON_COMMIT=False), rolled_back("orders"):
-                tasks.echo.enqueue(2)
-        with self.assertLogs("pando", "WARNING") as logs, options(), rolled_back("orders"):
-            tasks.echo.enqueue(3)
-            tasks.echo.enqueue(4)
-        self.assertEqual((self.sent(), len(logs.output)), ([1, 2, 3, 4], 1))
-        self.assertIn("ON_COMMIT", logs.output[0])
+    def test_a_task_of_a_transaction_that_rolls_back_is_sent_only_if_the_option_is_false(self) -> None:
+        with options(), rolled_back("orders"):
+            tasks.echo.enqueue(1)
+        with options(ON_COMMIT=False), rolled_back("orders"):
+            tasks.echo.enqueue(2)
+        self.assertEqual(self.sent(), [2])
 
     def test_the_option_must_be_a_boolean(self) -> None:
         self.assertRaisesRegex(ImproperlyConfigured, "True or False", Backend, "default", {"OPTIONS": {"ON_COMMIT": "False"}})
@@ -176,7 +170,7 @@ class InATestCase(TestCase):
     databases = {"orders"}
 
     def test_the_recipe_of_the_guide_runs_a_task(self) -> None:
-        with options(ON_COMMIT=True), pando.TestCluster({"/t/default": run_task}) as cluster:
+        with options(), pando.TestCluster({"/t/default": run_task}) as cluster:
             with self.captureOnCommitCallbacks(using="orders", execute=True):
                 result = tasks.echo.enqueue(7)
             cluster.run_blocking()
