@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Union
 
-from ._json import to_checked_json, to_json
+from ._json import to_json
 
 Duration = Union[float, timedelta]
 """A number of seconds, or a timedelta."""
@@ -105,7 +105,7 @@ def encode(value: object) -> bytes:
         return b""
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value)
-    return (value if isinstance(value, str) else to_checked_json(value)).encode()
+    return (value if isinstance(value, str) else to_json(value)).encode()
 
 
 def put_bytes(fields: Fields, name: str, data: bytes) -> None:

@@ -25,7 +25,7 @@ from ._content import (
     refuse_unique_with_delay,
 )
 from ._errors import Reject
-from ._json import KeyClash
+from ._json import check_keys
 from ._log import summary, warn_once
 
 # These limits are those of the cluster.
@@ -179,6 +179,10 @@ class Message(Content):
             state = _encode("the new state", self._state)
             if len(state) > MAX_STATE:
                 raise Reject(f"the new state has {len(state)} bytes, and at most {MAX_STATE} are allowed")
+            try:
+                check_keys(self._state)
+            except TypeError as error:
+                raise Reject(f"the new state cannot be stored, because {error}, and would come back as one: use only strings") from None
             if state != self._stored:
                 effects["state"] = state.decode()
                 weight += len(state)
@@ -194,8 +198,6 @@ class Message(Content):
 def _encode(what: str, value: object) -> bytes:
     try:
         return encode(value)
-    except KeyClash:
-        raise  # This only fails the attempt, so a corrected handler can still handle the message.
     except (TypeError, ValueError, RecursionError) as error:
         advice = "use only dicts, lists, valid strings, finite numbers, booleans and None"
         raise Reject(f"{what} cannot be encoded ({summary(error)}): {advice}") from error

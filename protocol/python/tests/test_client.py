@@ -157,12 +157,6 @@ class FromOutside(unittest.TestCase):
         with mock.patch.multiple("pando._http_api", create=True, GRACE=SOON, PATIENCE=SOON):
             self.assertRaisesRegex(pando.Timeout, "the detail of timed-out$", client.ask_blocking, "/t/m", timeout=0.01)
 
-    def test_a_payload_with_keys_that_clash_is_not_sent(self) -> None:
-        client = self.client(response())
-        for call in client.send_blocking, client.ask_blocking, client.send_many_blocking:
-            self.assertRaisesRegex(ValueError, "'7' and 7", call, "/t/m", [{"7": 1, 7: 2}])
-        self.assertEqual(self.seen, [])
-
     def test_a_node_that_hangs_is_left(self) -> None:
         over = threading.Event()
         self.addCleanup(over.set)

@@ -36,8 +36,8 @@ class Testing(unittest.TestCase):
         self.assertRaises(pando.Reject, pando.test_blocking, lambda _: object())
         self.assertRaises(ValueError, pando.test_blocking, count, 5, state={"count": 1})
 
-    def test_keys_that_clash_fail_and_what_is_not_json_is_rejected(self) -> None:
-        with self.assertRaisesRegex(ValueError, "'7' and 7"):
+    def test_a_state_with_a_number_as_key_and_what_is_not_json_are_rejected(self) -> None:
+        with self.assertRaisesRegex(pando.Reject, "key 7 is not a string"):
             pando.test_blocking(lambda message: message.state["cart"].update({7: 1}), key="k", state={"cart": {"7": 1}})
         self.assertRaises(pando.Reject, pando.test_blocking, lambda _: float("nan"))
 

@@ -87,15 +87,15 @@ class PlainHandler(unittest.TestCase):
         for code, line in cases:
             self.assertEqual(worker.handle(payload=code)["error"].splitlines()[0], line)
 
-    def test_dict_keys_that_clash_fail_the_attempt_and_others_get_one_warning(self) -> None:
+    def test_a_dict_key_that_is_no_string_rejects_the_message_only_in_the_state(self) -> None:
         worker = self.worker()
-        for use in "message.state = {}", "message.state['a'] = [({},)]", "reply = {}", "message.send('/t/m', {})":
-            for key, name in (7, "7"), (True, "true"), (None, "null"), (1.5, "1.5"):
+        for key in 7, True, None, 1.5:
+            for use in "message.state = {}", "message.state['a'] = [({},)]":
+                result = worker.handle(payload=use.format({key: 1}), key="k")
+                self.assertIs(result.get("retry"), False)
+                self.assertIn(f"the dict key {key!r} is not a string", result["error"])
+            for use in "reply = {}", "message.send('/t/m', {})":
                 self.assertEqual(worker.handle(payload=use.format({key: 1}), key="k")["type"], "done")
-                result = worker.handle(payload=use.format({name: 1, key: 2}), key="k")
-                self.assertEqual(list(result), ["type", "error"])
-                self.assertIn(f"{name!r} and {key!r}", result["error"].splitlines()[0])
-        self.assertEqual(worker.output().count("is not a string"), 1)
 
     def test_what_cannot_be_encoded_is_rejected_at_once(self) -> None:
         worker = self.worker()

@@ -15,7 +15,7 @@ from django.utils.json import normalize_json
 
 from .._content import MAX_PAYLOAD
 from .._errors import Error, Reject
-from .._json import to_checked_json
+from .._json import to_json
 from .._log import summary
 from .._message import Message, current
 from ._backend import Backend
@@ -101,7 +101,7 @@ def _encoded(returned: object) -> tuple[object, bytes]:
     """Rejects a value that cannot be stored, because a retry would only repeat the work."""
     try:
         value = normalize_json(returned)
-        reply = to_checked_json(value).encode()
+        reply = to_json(value).encode()
         if len(reply) > MAX_PAYLOAD:
             raise ValueError(f"it has {len(reply)} bytes, and at most {MAX_PAYLOAD} are allowed")
     except (TypeError, ValueError, RecursionError) as error:
