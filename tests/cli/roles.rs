@@ -40,7 +40,7 @@ const READING: [&str; 30] = [
 ];
 /// Every verb that only an admin may use.
 const CHANGING: [&str; 46] = [
-    "certs revoke till",
+    "certs revoke till --force",
     "apply t.toml",
     "delete t",
     "delete t --purge",

@@ -268,13 +268,11 @@ async fn typos_in_a_revoked_name_and_in_the_path_of_a_token_are_pointed_out() {
     let cluster = cluster_with(&["t"]).await;
     pando(&cluster, "certs --ca ca --named-admin anna --operator olga=far/away").with_code(0);
     pando_as(&cluster, "far/away", "n1", "restart /t/web").with_code(0);
-    for (name, warns) in [("ana", true), ("zoe", true), ("olga", false)] {
-        let ran = pando(&cluster, &format!("certs revoke {name}")).with_code(0);
-        assert_eq!(ran.stderr.contains("check the spelling"), warns, "{ran:#?}");
-        assert!(
-            ran.stdout.contains("are revoked") && !ran.stderr.contains("anna"),
-            "{ran:#?}"
-        );
+    let typo = pando(&cluster, "certs revoke ana").with_code(4).stderr;
+    assert!(typo.contains("check the spelling") && !typo.contains("anna"), "{typo}");
+    assert!(pando(&cluster, "certs revoked").stdout.contains("no certificate"));
+    for line in ["certs revoke olga", "certs revoke zoe --force"] {
+        assert!(pando(&cluster, line).with_code(0).stdout.contains("are revoked"));
     }
     for (name, path, warns) in [
         ("a", "/t/web", false),

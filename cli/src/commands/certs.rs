@@ -84,6 +84,9 @@ enum CertsSubcommand {
     Revoke {
         /// The name in the certificates, as `pando events` shows it
         name: NodeName,
+        /// Revoke the name even if no event and no folder beside your identity shows it
+        #[arg(long)]
+        force: bool,
     },
     /// Lists the revoked certificates
     Revoked(Reading),
@@ -109,7 +112,7 @@ impl CertsCommand {
                 }),
                 _,
             ) => renew::renew(&ca, &folders, nodes, validity, target).await,
-            (Some(CertsSubcommand::Revoke { name }), _) => revoke::revoke(name, target).await,
+            (Some(CertsSubcommand::Revoke { name, force }), _) => revoke::revoke(name, force, target).await,
             (Some(CertsSubcommand::Revoked(reading)), _) => revoke::list_revoked(reading, target).await,
             (None, Some(ca)) => self.make(&ca, target),
             (None, None) => Err(Failure::usage(anyhow!("--ca DIR is missing: the folder of the CA"))),

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use pando_client::identity::{Identity, Role};
+use pando_client::identity::Identity;
 use pando_protocol::ids::NodeName;
-use pando_protocol::message::{Call, Change, Freshness, Item};
+use pando_protocol::message::{Change, Freshness};
 use pando_protocol::token::{Revocation, TokenChange};
 
 use crate::connection::{Connection, Reading, with};
@@ -16,24 +16,28 @@ use crate::exit::Failure;
 use crate::output::{self, OutputFormat, Table};
 use crate::{human, stderr, timestamp};
 
-/// Revokes a name even if it looks like a typo, because the cluster has no list of all certificates.
-pub async fn revoke(name: NodeName, target: &Target) -> Result<(), Failure> {
+/// The cluster has no list of all certificates. So `force` revokes a name even if it looks like a typo.
+pub async fn revoke(name: NodeName, force: bool, target: &Target) -> Result<(), Failure> {
     let own = context::resolve(target, &Environment::of_process())?.identity;
-    let known = with(target, async |connection| {
+    with(target, async |connection| {
         connection.let_reads_wait_for_leader();
         ensure_removed(connection, &name).await?;
-        let known = KnownHolders::find(connection, &own).await;
+        // The error suggests no similar name, because that may belong to an innocent holder.
+        if !force && !known_holders(connection, &own).await.contains(name.as_str()) {
+            return Err(Failure::refused(anyhow!(
+                "nothing is revoked, because no event and no folder beside your identity shows a certificate of \
+                 {name}: check the spelling, or add --force"
+            )));
+        }
         let change = TokenChange::RevokeCertificates {
             name: name.clone(),
             now: human::now(),
         };
-        connection.change(Change::Token(change)).await?;
-        Ok(known)
+        connection.change(Change::Token(change)).await
     })
     .await?;
     // Certificates count in whole seconds. One that the next command makes must be younger than the revocation.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    known.warn_if_unknown(name.as_str());
     stderr::eprint_message(format_args!(
         "this covers no token: `pando token ls` shows whether {name} has created any"
     ));
@@ -86,53 +90,15 @@ async fn ensure_removed(connection: &Connection, name: &NodeName) -> Result<(), 
     )))
 }
 
-/// The names that are known to have a certificate. There may be others.
-#[derive(Default)]
-struct KnownHolders {
-    clients: BTreeSet<String>,
-    nodes: BTreeSet<String>,
-}
-
-impl KnownHolders {
-    /// Looks in the events, and in the folders beside the caller's identity. No failure here may prevent a revocation.
-    async fn find(connection: &Connection, own: &Path) -> Self {
-        let mut known = Self::default();
-        let beside = std::fs::read_dir(own.join("..")).into_iter().flatten().flatten();
-        for holder in beside.filter_map(|entry| Identity::load(&entry.path()).ok()) {
-            let names = if holder.role() == Role::Node {
-                &mut known.nodes
-            } else {
-                &mut known.clients
-            };
-            names.insert(holder.name().to_string());
-        }
-        if let Ok(mut events) = connection
-            .stream(Call::Events {
-                after: 0,
-                last: None,
-                follow: false,
-            })
-            .await
-        {
-            while let Ok(Some(item)) = events.next().await {
-                let Item::Event(event) = item else { continue };
-                // An author such as `token ci` is no certificate.
-                known
-                    .clients
-                    .extend(event.by.filter(|by| by.parse::<NodeName>().is_ok()));
-                known.nodes.extend(event.node.map(|node| node.to_string()));
-            }
-        }
-        known
+/// The names that have a certificate, according to the events and to the folders beside the caller's identity. There may
+/// be others.
+async fn known_holders(connection: &Connection, own: &Path) -> BTreeSet<String> {
+    let beside = std::fs::read_dir(own.join("..")).into_iter().flatten().flatten();
+    let holders = beside.filter_map(|entry| Identity::load(&entry.path()).ok());
+    let mut known = BTreeSet::from_iter(holders.map(|holder| holder.name().to_string()));
+    for event in connection.events(0).await.unwrap_or_default() {
+        known.extend(event.by);
+        known.extend(event.node.map(|node| node.to_string()));
     }
-
-    /// Suggests no similar name, because that may belong to an innocent holder.
-    fn warn_if_unknown(&self, name: &str) {
-        if !self.clients.contains(name) && !self.nodes.contains(name) {
-            stderr::eprint_message(format_args!(
-                "warning: check the spelling of {name}, because no event and no folder beside your identity shows a \
-                 certificate of that name"
-            ));
-        }
-    }
+    known
 }
