@@ -103,6 +103,10 @@ impl BackupArguments {
             io::stdout(),
             "saved {name}: `pando cluster snapshot inspect {name}` shows what it contains"
         );
+        ensure!(
+            is_complete,
+            "{name} has only what precedes the damage: restore it only if no other voter or backup has a newer state"
+        );
         Ok(())
     }
 }

@@ -287,7 +287,7 @@ async fn the_only_voter_starts_if_a_snapshot_covers_its_log_damage_and_else_can_
     let (code, text) = backup_of_folder(&data, &cluster.folder().join("whole.backup"));
     assert!(code == Some(1) && text.contains("choose another name"), "{text}");
     let (code, text) = backup_of_folder(&data, &cluster.folder().join("rest.backup"));
-    assert!(code == Some(0) && text.contains("this backup is incomplete"), "{text}");
+    assert!(code == Some(1) && text.contains("this backup is incomplete"), "{text}");
     move_away(&mut cluster, "n1");
     start(&mut cluster, &["n1"]);
     pando(&cluster, "cluster snapshot restore rest.backup");
