@@ -191,11 +191,6 @@ pub async fn until_deployed(
     follow(connection, root, started, limit, |at, seen| deploy.judge(at, seen)).await
 }
 
-/// The fingerprint of a tree's spec. A spec that old rules have stored has none.
-fn fingerprint_of(deployment: &Deployment) -> Option<u64> {
-    (deployment.spec > 0).then_some(deployment.fingerprint)
-}
-
 async fn follow(
     connection: &Connection,
     path: &Path,

@@ -133,3 +133,20 @@ async fn with_stop_group_false_the_stop_signal_does_not_reach_a_subprocess() {
     let logs = shows(&cluster, "logs t/a", "the task ended").await;
     assert!(logs.contains("the task ended with 0"), "{logs}");
 }
+
+#[tokio::test]
+async fn the_printed_spec_of_a_tree_without_an_edition_applies_without_a_change() {
+    let cluster = one_node().await;
+    let old = "name = 't'\n[[children]]\nid = 'w'\ncommand = ['mail-worker']\nmailbox = {}";
+    let stored = pando_tests::rules::stored::stored_spec(old);
+    cluster
+        .change(pando_protocol::message::Change::Apply(stored))
+        .await
+        .unwrap();
+    cluster.whole("/t").await;
+    let printed = pando(&cluster, "spec t").with_code(0).stdout;
+    spec_file(&cluster, "t.toml", &printed);
+    pando(&cluster, "diff t.toml --exit-code").with_code(0);
+    let applied = pando(&cluster, "apply t.toml --wait").with_code(0);
+    assert!(applied.stdout.contains("nothing was changed"), "{applied:#?}");
+}

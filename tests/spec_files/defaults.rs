@@ -91,11 +91,11 @@ fn the_printed_form_of_a_stored_spec_has_its_old_values() {
     for text in texts() {
         for edition in 1..=3 {
             let stored = stored_spec(&format!("edition = {edition}\n{}", without_defaults(&text)));
-            let mut cluster = pando_supervision::Cluster::default();
-            cluster.trees.insert(stored.name.clone(), stored.clone().into());
             let printed = to_toml(&stored);
             let mut read = toml(&printed).unwrap();
-            pando_supervision::tree::unset_keys::keep_unset_keys(&cluster, &mut read);
+            if read.writes_unset_values() {
+                read.keep_unset_keys(&stored);
+            }
             assert_eq!(read, stored, "edition {edition}:\n{printed}");
         }
     }

@@ -60,7 +60,7 @@ impl ApplyCommand {
         advice::hint_at_unsent_files(&sources, self.input.folder());
         with(target, async |connection| {
             self.pull
-                .resolve_images(connection, &mut sources, Freshness::Linearizable)
+                .complete(connection, &mut sources, Freshness::Linearizable)
                 .await?;
             advice::hint_at_staying(&sources);
             if self.dry_run {

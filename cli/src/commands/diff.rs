@@ -52,7 +52,7 @@ impl DiffCommand {
         let mut sources = self.input.read()?;
         let differs = with(target, async |connection| {
             self.pull
-                .resolve_images(connection, &mut sources, self.reading.freshness())
+                .complete(connection, &mut sources, self.reading.freshness())
                 .await?;
             show_differences(connection, &sources, self.keep_size, self.show_values, self.reading).await
         });

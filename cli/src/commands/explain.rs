@@ -193,7 +193,7 @@ fn refused_starts(failures: &[(NodeName, String)], avoided: &[StartFailure], col
     for failure in avoided {
         text.push_str(&format!("  {}: {}\n", failure.node, one_line(&start_failure(failure))));
     }
-    // An older node sends only the reasons.
+    // A failure that old rules have stored has only its reason.
     if avoided.is_empty() {
         for (node, why) in failures {
             text.push_str(&format!("  {node}: {}\n", one_line(why)));

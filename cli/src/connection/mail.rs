@@ -231,7 +231,7 @@ impl Connection {
         self.read_asked(Query::Asked { of, number, by }, CALL_LIMIT).await
     }
 
-    /// Like [`Self::asked`], but the node first waits up to `within` for the end of the message. An older node refuses.
+    /// Like [`Self::asked`], but the node first waits up to `within` for the end of the message.
     pub async fn await_reply(&self, of: Path, number: u64, within: Duration) -> Result<Asked, Failure> {
         let by = self.client.name().clone();
         self.read_asked(Query::AwaitReply { of, number, by, within }, within + CALL_LIMIT)

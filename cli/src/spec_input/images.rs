@@ -53,19 +53,21 @@ struct Version {
 }
 
 impl PullFlag {
-    /// Completes the images of a spec from the running tree or from their registries, and warns about their ports.
-    pub async fn resolve_images(
+    /// Gives a spec the form of the running tree where both mean the same. Completes its images from that tree or from
+    /// their registries, and warns about their ports.
+    pub async fn complete(
         &self,
         connection: &Connection,
         sources: &mut SpecSources,
         freshness: Freshness,
     ) -> Result<(), Failure> {
         self.check_paths(&sources.spec)?;
-        if sources.spec.images().is_empty() {
+        if sources.spec.images().is_empty() && !sources.spec.writes_unset_values() {
             return Ok(());
         }
         let mut kept = BTreeMap::new();
         if let Some(current) = current_spec(connection, &sources.spec.name, freshness).await? {
+            sources.spec.keep_unset_keys(&current);
             sources
                 .keep_verbatim_images(&current)
                 .map_err(|why| Failure::failed(anyhow!(why)))?;

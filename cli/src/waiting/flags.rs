@@ -108,7 +108,7 @@ impl ChangeWait<'_> {
             Ok(
                 match [&deployment.view, &spec.view].iter().find(|view| !view.confirmed) {
                     Some(view) => WaitProgress::Unsure(unconfirmed(view)),
-                    None => WaitProgress::There((spec.value, super::fingerprint_of(&deployment.value))),
+                    None => WaitProgress::There((spec.value, Some(deployment.value.fingerprint))),
                 },
             )
         };

@@ -14,7 +14,7 @@ use pando_protocol::view::{State, TreeRow};
 use tokio::time::{Instant, sleep};
 
 use self::expectation::{Expectation, Progress, RunWatch, and_above, upwards, with_new_check};
-use super::{WaitLimit, WaitProgress, fingerprint_of, look_briefly, until};
+use super::{WaitLimit, WaitProgress, look_briefly, until};
 use crate::connection::{Connection, unconfirmed};
 use crate::exit::Failure;
 use crate::{output, stderr};
@@ -62,7 +62,7 @@ pub async fn await_nodes(
         if watch.rounds > 0 {
             sleep(EXTRA_PAUSE).await;
             let read = connection.deployment(root.clone()).await?;
-            let both = fingerprint.zip(fingerprint_of(&read.value));
+            let both = fingerprint.zip(Some(read.value.fingerprint));
             if read.view.confirmed && both.is_some_and(|(own, now)| own != now) {
                 return Ok(WaitProgress::There(Confirmation {
                     checks: CheckResults::new(),

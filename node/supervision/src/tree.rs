@@ -33,5 +33,4 @@ pub(crate) mod strategies;
 pub(crate) mod supervisors;
 mod tasks;
 mod turns;
-pub mod unset_keys;
 mod updates;

@@ -44,7 +44,7 @@ pub struct HandoverStatus {
     pub obstacle: Option<String>,
     /// The progress of the last handover.
     pub stage: HandoverStage,
-    /// The number of open connections that pass through the node, by service. An older node does not count them.
+    /// The number of open connections that pass through the node, by service.
     #[serde(default, with = "added::CarriedConnections")]
     pub connections: Option<BTreeMap<Path, u64>>,
 }

@@ -118,8 +118,7 @@ impl DeployWatch {
             ..
         } = deployment;
         let root = self.readiness.path.clone();
-        // A spec that old rules have stored has no number.
-        let is_replaced = *spec > 0 && *self.fingerprint.get_or_insert(*fingerprint) != *fingerprint;
+        let is_replaced = *self.fingerprint.get_or_insert(*fingerprint) != *fingerprint;
         if is_replaced && settled.reverted.is_none() {
             return ReadinessVerdict::Hopeless(format!(
                 "somebody has replaced this spec, and {root} has its spec {spec} now: `pando events` says who"

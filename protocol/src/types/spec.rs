@@ -1,7 +1,7 @@
 //! Defines the spec of a tree: how to run, probe, place, restart and stop its children. See `docs/spec.md`.
 //!
-//! The types enforce what they can, and [`TreeSpec::check`] checks the rest. The module `spec_file` reads specs from
-//! files, and needs the feature `spec-files`.
+//! The types enforce what they can, and [`TreeSpec::check`] checks the rest. The crate `pando-spec-file` reads specs
+//! from files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -41,6 +41,7 @@ mod rate;
 mod recover;
 mod schedule;
 mod sleep;
+mod unset_keys;
 pub(crate) mod warnings;
 
 pub use check::SpecMistake;

@@ -330,7 +330,7 @@ pub struct NodeRow {
     pub slots: u32,
     /// The labels of the node, as `key=value`.
     pub labels: Vec<String>,
-    /// The limits that the node can enforce. It is `None` for a node of an older version.
+    /// The limits that the node can enforce. It is `None` until the node has reported them.
     #[serde(default, with = "added::RowEnforces")]
     pub enforces: Option<Box<Enforcement>>,
     /// How often the node was lost.
@@ -379,8 +379,7 @@ pub struct ClusterRow {
     pub cluster_time_ms: u64,
     /// The voters.
     pub voters: Vec<VoterRow>,
-    /// The version of the replicated state machine that the cluster uses. It is `None` if a node of the first release
-    /// answers.
+    /// The version of the replicated state machine that the cluster uses.
     #[serde(default, with = "added::ClusterRules")]
     pub rules: Option<u32>,
     /// The build of each node, in order of name.

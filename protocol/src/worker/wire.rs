@@ -736,7 +736,7 @@ fn write_reply<M: SerializeMap>(line: &mut M, reply: Option<&Payload>) -> Result
 }
 
 /// Writes bytes as a JSON text field, or as a base64 field if that is shorter. Text with many escapes can be much
-/// longer than base64, and could exceed the line length that older nodes accept.
+/// longer than base64, and could exceed the line length that nodes accept.
 pub(super) fn write_compactly<M: SerializeMap>(
     line: &mut M,
     names: [&str; 2],

@@ -37,7 +37,9 @@ pub async fn assert_none_differs(cluster: &impl Answers) {
             continue;
         }
         let text = to_toml(&stored);
-        for difference in cluster.ask(Query::Diff(spec_of(&text))).await.as_array().unwrap() {
+        let mut read = spec_of(&text);
+        read.keep_unset_keys(&stored);
+        for difference in cluster.ask(Query::Diff(read)).await.as_array().unwrap() {
             // An apply starts a failed tree or a halted update again, even if the spec is the same.
             assert_eq!(difference["what"], "started", "{difference} for\n{text}");
         }

@@ -86,10 +86,10 @@ impl HandlerDeadline {
     }
 }
 
-/// When the handler started, or last reported progress. An older `pando work` leaves the time at zero.
+/// When the handler started, or last reported progress.
 fn last_progress() -> Option<SystemTime> {
     let file = fs::metadata(env::var_os("PANDO_PROGRESS")?).ok()?;
-    file.modified().ok().filter(|at| *at != SystemTime::UNIX_EPOCH)
+    file.modified().ok()
 }
 
 /// Refuses a message that could run only after the message of this handler.

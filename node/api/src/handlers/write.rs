@@ -9,7 +9,6 @@ use pando_protocol::ids::TreeName;
 use pando_protocol::message::{Answer, Call, Change, Freshness, Reply, Write};
 use pando_protocol::operation::Operation;
 use pando_protocol::rejection::Rejection;
-use pando_supervision::tree::unset_keys::keep_unset_keys;
 use pando_supervision::{Command, Done, Outcome};
 use tokio::time::Instant;
 
@@ -132,12 +131,9 @@ impl Api {
     }
 
     /// Applies a write as the leader.
-    pub(crate) async fn write_here(&self, control: &Control, mut write: Write) -> LeaderOutcome {
+    pub(crate) async fn write_here(&self, control: &Control, write: Write) -> LeaderOutcome {
         if let Err(refusal) = self.ensure_no_survivors(&write.change) {
             return LeaderOutcome::Answered(Err(refusal));
-        }
-        if let Change::Apply(spec) | Change::ApplyLeaving(spec, _) = &mut write.change {
-            keep_unset_keys(&control.cluster(), spec);
         }
         let outcome = unless_log_stalls(control, control.propose(Command::Write(write))).await;
         match answer_to(outcome.unwrap_or(Err(NotProposed::Unknown))) {

@@ -37,7 +37,6 @@ use crate::tree::left_data::LeftByChange;
 use crate::tree::rollout_plan::ensure_old_version_stays;
 use crate::tree::rollouts::begin_rollouts;
 use crate::tree::sleep::is_key_of_mailbox;
-use crate::tree::unset_keys::keep_unset_keys;
 use crate::versions::{
     CONVERT_POOLS, MAILBOXES, NOTE_REPAIRS, PURGE_DELETED_TREES, REINDEX_SPARES, STORE_EVERY_NEW_SPEC, UPDATE_IN_PLACE,
     WIDER_SPEC_VALUES,
@@ -56,9 +55,7 @@ pub(crate) enum SpecOrigin {
 /// Lists what applying a spec would change, in tree order. The list is empty if the tree matches the spec. It fails if
 /// the tree cannot be changed in this way.
 pub fn differences(cluster: &Cluster, spec: &TreeSpec) -> Result<Vec<Difference>, Rejection> {
-    let mut spec = with_marked_archives(cluster, spec);
-    keep_unset_keys(cluster, &mut spec);
-    let spec = &spec;
+    let spec = &with_marked_archives(cluster, spec);
     refuse_to_uproot(cluster, spec)?;
     let (mut found, _) = compare(cluster, spec, SpecOrigin::Apply)?;
     let may_return = |one: &Difference| {

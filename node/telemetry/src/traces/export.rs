@@ -45,9 +45,14 @@ impl Exporter {
         let endpoint = format!("{}/v1/traces", url.trim_end_matches('/'));
         let refusal = |why: String| format!("--otlp {url:?}: {why}; expected a URL like http://127.0.0.1:4318");
         let parsed = endpoint.parse().map_err(|_| refusal("it is no URL".into()))?;
+        // A wrong proxy must not keep the node from starting.
+        let client = web::client_for(&parsed, ANSWER_LIMIT, &web::own_variable).or_else(|why| {
+            tracing::warn!(why, "traces use no proxy");
+            web::client_for(&parsed, ANSWER_LIMIT, &|_| None)
+        })?;
         let exporter = SpanExporter::builder()
             .with_http()
-            .with_http_client(web::client_for(&parsed, ANSWER_LIMIT, &web::own_variable).map_err(refusal)?)
+            .with_http_client(client)
             .with_protocol(Protocol::HttpBinary)
             .with_endpoint(endpoint)
             .with_timeout(ANSWER_LIMIT)

@@ -73,8 +73,7 @@ pub enum Query {
         /// The client that asked, by the name in its certificate.
         by: NodeName,
     },
-    /// The root supervisor of each tree: [`Found::Tree`]. Nodes of the first release do not know this query, and answer
-    /// with [`Rejection::BadRequest`].
+    /// The root supervisor of each tree: [`Found::Tree`].
     Roots,
     /// Messages that wait or are in flight, in order of number: [`Found::Messages`].
     Messages {

@@ -27,8 +27,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// Asks the node whether it can be upgraded in place.
 pub async fn check(connection: &Connection, node: &NodeName) -> Result<HandoverStatus, Failure> {
     let mut status = connection.handover(node, HandoverStep::Check).await?;
-    // A guard outlives the handovers of its node, which came with release 0.8.
-    if status.guard.starts_with("0.8.") || status.guard.starts_with("0.9.") {
+    // A guard outlives the handovers of its node, which came with release 0.8. That release calls itself 0.1.0.
+    if status.guard.starts_with("0.1.") || status.guard.starts_with("0.9.") {
         status.obstacle = Some(format!("its guard still runs {}, which is too old", status.guard));
     }
     Ok(status)

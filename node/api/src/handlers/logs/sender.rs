@@ -1,4 +1,4 @@
-//! Sends log lines to a client or to another node, in a form that its version understands.
+//! Sends log lines to a client or to another node.
 
 use pando_node_host::peer::PeerItem;
 use pando_node_host::transport::IncomingStream;

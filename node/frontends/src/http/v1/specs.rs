@@ -4,7 +4,7 @@ use axum::body::Body;
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::json::DifferenceJson;
 use pando_protocol::mail::Leftover;
-use pando_protocol::message::{Call, Change, Freshness, Query};
+use pando_protocol::message::{Call, Change, Found, Freshness, Query};
 use pando_protocol::sentences;
 use pando_protocol::view::SpecRow;
 use pando_spec_file::ReadOptions;
@@ -73,7 +73,7 @@ async fn apply(request: ApiRequest, body: Body) -> ApiResult {
         freshness: Freshness::Stale,
     })?;
     let (text, _reserved) = request.body(body, pando_spec_file::MAX_FILE as usize).await?;
-    let spec = request
+    let mut spec = request
         .api
         .in_read_queue(move || pando_spec_file::read_text("spec", &text[..], &ReadOptions::default()))
         .await??
@@ -83,6 +83,17 @@ async fn apply(request: ApiRequest, body: Body) -> ApiResult {
             "the spec is named {}, but the URL names {tree}: make them the same",
             spec.name
         )));
+    }
+    if spec.writes_unset_values() {
+        let query = Query::Spec {
+            tree,
+            number: None,
+            with_secrets: false,
+        };
+        // A new tree has no stored spec. Any other refusal comes again below.
+        if let Ok((Found::Spec(stored), _)) = request.try_read(&request.caller, query).await? {
+            spec.keep_unset_keys(&stored);
+        }
     }
     let mut warnings: Vec<_> = pando_spec_file::warnings(&spec)
         .iter()
