@@ -207,7 +207,7 @@ async fn a_confined_child_uses_its_folders_and_the_machine_and_its_tmpdir_ends_w
 }
 
 #[tokio::test]
-async fn checks_spawned_children_and_exec_follow_the_rule_of_their_child_but_a_task_does_not() {
+async fn checks_spawned_children_and_exec_follow_the_rule_of_their_child_and_a_task_is_confined() {
     if !can_run() {
         return;
     }
@@ -227,7 +227,7 @@ async fn checks_spawned_children_and_exec_follow_the_rule_of_their_child_but_a_t
         .stdout;
     assert_eq!(Path::new(home.trim()), cluster.node("n1").data().join("work/t/a/.home"));
     exec(&cluster, "t/open", &format!("cat {key} && test -z \"$TMPDIR\"")).with_code(0);
-    cluster.done(&["run", "--", "cat", &key]);
+    cluster.done(&["run", "--", "sh", "-c", &is_hidden]);
 
     // A link that the child plants must not become the own folder of a later child.
     exec(&cluster, "t/a", "ln -s / 0").with_code(0);
@@ -346,7 +346,7 @@ async fn a_node_that_runs_as_root_gives_confined_children_its_account_or_is_name
         return;
     }
     let mut cluster = reported(one_node().await).await;
-    fs::set_permissions(cluster.folder(), Permissions::from_mode(0o700)).unwrap();
+    fs::set_permissions(cluster.root(), Permissions::from_mode(0o700)).unwrap();
     let worker = format!(
         "command = ['{PYTHON}', '-c', {:?}]",
         include_str!("../../examples/workers/worker.py")
@@ -366,7 +366,7 @@ async fn a_node_that_runs_as_root_gives_confined_children_its_account_or_is_name
     );
 
     cluster.stop();
-    fs::set_permissions(cluster.folder(), Permissions::from_mode(0o711)).unwrap();
+    fs::set_permissions(cluster.root(), Permissions::from_mode(0o711)).unwrap();
     cluster.node("n1").set_flag("--child-user=nobody");
     cluster.node("n1").start();
     cluster.all_up().await;

@@ -73,8 +73,7 @@ async fn a_refusal_by_the_cluster_exits_with_4_and_a_usage_error_with_2() {
         "bad.toml",
         "name = \"t\"\nintensty = \"unlimited\"\n[[children]]\nid = \"a\"\ncommand = [\"x\"]\n",
     );
-    let endless =
-        "name = \"t\"\n[[children]]\nid = \"a\"\ncommand = [\"x\"]\nmailbox = { max_attempts = \"unlimited\" }\n";
+    let endless = "name = \"t\"\n[[children]]\nid = \"a\"\ncommand = [\"x\"]\nmailbox = { max_attempts = \"unlimited\", retry_delay = \"0s\" }\n";
     spec_file(&cluster, "endless.toml", endless);
     all_end_with(
         &cluster,
@@ -107,7 +106,8 @@ async fn a_refusal_by_the_cluster_exits_with_4_and_a_usage_error_with_2() {
 async fn a_failed_operation_exits_with_1_and_names_the_causes() {
     let cluster = one_node().await;
     // Never ready, because it never says so: it crashes first.
-    let crashes = "name = \"down\"\nintensity = { max_restarts = 1, within = \"1m\" }\n[[children]]\nid = \"a\"\n\
+    let crashes = "name = \"down\"\nwhen_spent = \"escalate\"\nrecover = \"never\"\n\
+                   intensity = { max_restarts = 1, within = \"1m\" }\n[[children]]\nid = \"a\"\n\
                    command = [\"sh\", \"-c\", \"echo 'no configuration' >&2; exit 7\"]\nready = { notify = true }\n";
     spec_file(&cluster, "down.toml", crashes);
     for line in ["apply down.toml --wait", "wait /down", "apply down.toml --wait"] {

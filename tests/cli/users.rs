@@ -83,7 +83,7 @@ async fn a_child_with_a_user_owns_its_folder_and_cannot_read_the_files_of_its_no
 
     let (data, outside) = (cluster.node("n1").data(), cluster.folder().join("outside"));
     let own = data.join("work/t/a");
-    fs::set_permissions(cluster.folder(), Permissions::from_mode(0o711)).unwrap();
+    fs::set_permissions(cluster.root(), Permissions::from_mode(0o711)).unwrap();
     fs::set_permissions(&data, Permissions::from_mode(0o700)).unwrap();
     fs::create_dir_all(own.join("old")).unwrap();
     fs::write(&outside, "").unwrap();

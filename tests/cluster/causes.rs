@@ -140,7 +140,7 @@ async fn slow_disks_and_a_log_that_commits_nothing_are_named() {
     cluster.bring_up(&sleepers("name = 't'", &["a"])).await;
     cluster.make_leader("n1").await;
 
-    slow_disk::set(cluster.folder(), slow_disk::HANGS);
+    slow_disk::set(cluster.root(), slow_disk::HANGS);
     let mut restart = cluster.cli_command(&["restart", "/t/a"]).spawn().unwrap();
     is_named(
         &mut cluster,
@@ -157,7 +157,7 @@ async fn slow_disks_and_a_log_that_commits_nothing_are_named() {
         "{ready:?}"
     );
 
-    slow_disk::set(cluster.folder(), Duration::ZERO);
+    slow_disk::set(cluster.root(), Duration::ZERO);
     restart.wait().unwrap();
     let status = async || cluster.get("n2", "/readyz").await.unwrap().status;
     wait_until("n2 to be ready", SOON, status, |status| *status == 200).await;

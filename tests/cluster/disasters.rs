@@ -102,6 +102,6 @@ fn move_away(cluster: &mut Cluster, node: &str) -> PathBuf {
 
 /// Changes `--advertise` and `--voters` of a stopped node.
 fn set_flags(cluster: &mut Cluster, node: &str, address: &str, voters: &str) {
-    let (home, flags) = (cluster.folder().join(node), Timers::PATIENT.flags());
+    let (home, flags) = (cluster.root().join(node), Timers::PATIENT.flags());
     *cluster.node(node) = NodeProcess::new(name(node), home, address.to_owned(), voters, flags);
 }

@@ -55,15 +55,15 @@ async fn a_write_succeeds_on_slow_disks_and_fails_if_the_disks_hang() {
     .await;
     let follower = cluster.others(&cluster.leader().await).remove(0);
     let stop = |path| said(&cluster.cli(&["stop", path, "--endpoints", cluster.address(&follower)]));
-    slow_disk::set(cluster.folder(), Duration::from_secs(6));
+    slow_disk::set(cluster.root(), Duration::from_secs(6));
     let (code, output) = stop("/t/a");
     assert_eq!(code, Some(0), "{output}");
     if is_long_run() {
-        slow_disk::set(cluster.folder(), slow_disk::HANGS);
+        slow_disk::set(cluster.root(), slow_disk::HANGS);
         let (code, output) = stop("/t/b");
         assert!(code != Some(0) && output.contains("may"), "{output}");
     }
-    slow_disk::set(cluster.folder(), Duration::ZERO);
+    slow_disk::set(cluster.root(), Duration::ZERO);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use pando_protocol::codec;
 use pando_protocol::spec::{LivenessCheck, LivenessSpec, NetworkCheck, ProcessSpec, Work};
 
 use super::{CHILD, only_mistake, toml};

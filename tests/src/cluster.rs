@@ -116,12 +116,16 @@ impl Options {
     }
 }
 
+/// The name of [`Cluster::folder`].
+const FILES: &str = "files";
+
 /// A running cluster.
 #[derive(Debug)]
 pub struct Cluster {
     // Before the folder that they are mounted in, so that they are dropped before it.
     disks: BTreeMap<NodeName, SmallDisk>,
-    folder: TempDir,
+    root: TempDir,
+    folder: PathBuf,
     nodes: BTreeMap<NodeName, NodeProcess>,
     client: Client,
     timers: Timers,
@@ -164,8 +168,10 @@ impl Cluster {
 
     /// Starts the nodes and waits for nothing.
     pub fn prepare(options: &Options) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let authority = Authority::create_or_load(&folder.path().join("ca"), "test").expect("an authority");
+        let root = tempfile::tempdir().expect("a temporary folder");
+        let folder = root.path().join(FILES);
+        std::fs::create_dir(&folder).expect("a folder");
+        let authority = Authority::create_or_load(&folder.join("ca"), "test").expect("an authority");
         let authority = authority.with_validity(options.validity);
         let names: Vec<NodeName> = (1..=options.voters + options.agents)
             .map(|n| name(&format!("n{n}")))
@@ -179,7 +185,7 @@ impl Cluster {
             .join(",");
         let (mut nodes, mut disks) = (BTreeMap::new(), BTreeMap::new());
         for (index, (name, address)) in names.iter().zip(&addresses).enumerate() {
-            let home = folder.path().join(name.as_str());
+            let home = new_home(root.path(), name);
             authority
                 .issue(name, Role::Node, &home.join("identity"))
                 .expect("a certificate");
@@ -208,7 +214,7 @@ impl Cluster {
             node.start();
             nodes.insert(name.clone(), node);
         }
-        let admin = folder.path().join("admin");
+        let admin = folder.join("admin");
         let authority = authority.with_validity(CERTIFICATE_VALIDITY);
         authority
             .issue(&name("admin"), Role::Admin, &admin)
@@ -216,6 +222,7 @@ impl Cluster {
         let client = client(&admin, addresses);
         Self {
             disks,
+            root,
             folder,
             nodes,
             client,
@@ -239,9 +246,14 @@ impl Cluster {
         _ = wait_until("all nodes to be up", SOON, async || self.try_nodes().await, up).await;
     }
 
-    /// The folder of everything.
+    /// The folder for the files of a test. Confined children can write in it. It has a link to the folder of each node.
     pub fn folder(&self) -> &FilePath {
-        self.folder.path()
+        &self.folder
+    }
+
+    /// The folder above [`Self::folder`] and the folders of the nodes.
+    pub fn root(&self) -> &FilePath {
+        self.root.path()
     }
 
     /// A node process.
@@ -287,7 +299,7 @@ impl Cluster {
     /// A client with the admin's identity that asks one node only.
     pub fn client_of(&self, node: &str) -> Client {
         client(
-            &self.folder.path().join("admin"),
+            &self.folder.join("admin"),
             vec![self.nodes[&name(node)].address().to_owned()],
         )
     }
@@ -298,18 +310,18 @@ impl Cluster {
             .iter()
             .map(|node| self.nodes[&name(node)].address().to_owned())
             .collect();
-        client(&self.folder.path().join("admin"), addresses)
+        client(&self.folder.join("admin"), addresses)
     }
 
     /// A client like [`Self::client`], for a task of its own.
     pub fn client_of_all(&self) -> Client {
         let addresses = self.nodes.values().map(|node| node.address().to_owned()).collect();
-        client(&self.folder.path().join("admin"), addresses)
+        client(&self.folder.join("admin"), addresses)
     }
 
     /// A client with the admin's identity that asks whoever answers at an address.
     pub fn client_at(&self, address: &str) -> Client {
-        client(&self.folder.path().join("admin"), vec![address.to_owned()])
+        client(&self.folder.join("admin"), vec![address.to_owned()])
     }
 
     /// Where a node answers.
@@ -361,8 +373,8 @@ impl Cluster {
     /// Adds an agent that knows the voters by these addresses, and starts it with these flags.
     pub fn add_agent(&mut self, agent: &str, voters: &str, flags: &[&str]) {
         let agent = name(agent);
-        let authority = Authority::create_or_load(&self.folder.path().join("ca"), "test").expect("an authority");
-        let home = self.folder.path().join(agent.as_str());
+        let authority = Authority::create_or_load(&self.folder.join("ca"), "test").expect("an authority");
+        let home = new_home(self.root.path(), &agent);
         let flags = flags
             .iter()
             .map(ToString::to_string)
@@ -378,8 +390,8 @@ impl Cluster {
 
     /// Makes an identity with this role, and gives its folder.
     pub fn issue(&self, holder: &str, role: Role) -> PathBuf {
-        let authority = Authority::create_or_load(&self.folder.path().join("ca"), "test").expect("an authority");
-        let folder = self.folder.path().join(holder);
+        let authority = Authority::create_or_load(&self.folder.join("ca"), "test").expect("an authority");
+        let folder = self.folder.join(holder);
         authority.issue(&name(holder), role, &folder).expect("a certificate");
         folder
     }
@@ -404,11 +416,11 @@ impl Cluster {
     pub fn cli_command(&self, words: &[&str]) -> std::process::Command {
         let endpoints: Vec<_> = self.nodes.values().map(|node| node.address().to_owned()).collect();
         let mut command = std::process::Command::new(programs::folder().join("pando"));
-        command.args(words).current_dir(self.folder.path());
+        command.args(words).current_dir(&self.folder);
         command
-            .env("PANDO_HOME", self.folder.path().join("home"))
+            .env("PANDO_HOME", self.folder.join("home"))
             .env("PANDO_ENDPOINTS", endpoints.join(","));
-        command.env("PANDO_IDENTITY", self.folder.path().join("admin"));
+        command.env("PANDO_IDENTITY", self.folder.join("admin"));
         command
     }
 
@@ -444,6 +456,16 @@ impl Drop for Cluster {
         }
         assert!(found.is_empty(), "processes are left: {found:?}");
     }
+}
+
+/// Creates the folder of a node. It is beside the files of the test, because a confined child cannot create a file above it.
+fn new_home(root: &FilePath, node: &NodeName) -> PathBuf {
+    let home = root.join(node.as_str());
+    if !home.exists() {
+        std::fs::create_dir(&home).expect("a folder");
+        std::os::unix::fs::symlink(&home, root.join(FILES).join(node.as_str())).expect("a link");
+    }
+    home
 }
 
 /// How a command ended, and what it wrote: standard output, then standard error.

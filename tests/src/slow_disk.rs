@@ -28,7 +28,7 @@ pub fn preload(delay: Duration) -> Vec<String> {
 
 /// Makes each fsync in and below `folder` take `delay`, including those that wait now. The setting of the nearest folder counts.
 ///
-/// Pass the folder of the cluster for all nodes, or `cluster.folder().join("n1")` for one.
+/// Pass `cluster.root()` for all nodes, or `cluster.folder().join("n1")` for one.
 ///
 /// # Panics
 /// If the setting cannot be written.

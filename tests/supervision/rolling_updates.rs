@@ -8,7 +8,7 @@ use pando_protocol::view::{State, Verdict};
 use pando_rules_harness::rules::specs::{ms, path, written};
 use pando_rules_harness::rules::world::World;
 use pando_supervision::tree::specs::differences;
-use pando_supervision::{Command, EventKind, RULES, report};
+use pando_supervision::{Command, EventKind, report};
 
 fn web(version: &str, count: u32, keys: &str) -> TreeSpec {
     written(
