@@ -141,7 +141,7 @@ fn deploy_poisoned_workers_and_a_teller(cluster: &Cluster) {
         command = ["python3", {worker:?}]
         env = {{ PYTHONPATH = {example:?} }}
         backoff = {{ base = "10ms", cap = "10ms" }}
-        mailbox = {{ max_node_losses = 100, suspect_after = 1000 }}
+        mailbox = {{ max_attempts = 3, retry_delay = "0s", max_node_losses = 100, suspect_after = 1000 }}
 
         [[children]]
         id = "teller"

@@ -248,7 +248,7 @@ async fn a_failing_scheduled_message_runs_once_for_each_time_and_apply_warns_of_
 async fn a_node_logs_the_failure_of_a_tree_only_once_even_if_the_node_restarts() {
     let mut cluster = one_node().await;
     cluster
-        .apply("name = 't'\n[[children]]\nid = 'c'\ncommand = ['false']")
+        .apply("name = 't'\nwhen_spent = 'escalate'\nrecover = 'never'\n[[children]]\nid = 'c'\ncommand = ['false']")
         .await;
     let log = cluster.node("n1").log();
     let read = async || fs::read_to_string(&log).unwrap_or_default();

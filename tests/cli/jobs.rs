@@ -195,7 +195,11 @@ async fn an_operator_can_list_run_and_pause_jobs() {
     );
     let slow = child("slow", "sleep 600", "cron = '0 3 29 2 *'\ntimeout = '100ms'");
     cluster.apply(&format!("name = 't'\n{backup}")).await;
-    let migrate = child("migrate", "test -e database && sleep 0.2 && touch schema", "job = true");
+    let migrate = child(
+        "migrate",
+        "test -e database && sleep 0.2 && touch schema",
+        "job = true\nretries = 0",
+    );
     let web = child(
         "web",
         "test -e schema && exec sleep 600",

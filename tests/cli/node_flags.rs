@@ -115,7 +115,7 @@ async fn a_corrected_address_and_loosely_written_variables_work() {
     .await;
     let member = async || pando(&cluster, "cluster members --output json").json()[0].clone();
     let member = wait_until("the new address", SOON, member, |member| member["address"] == address).await;
-    assert_eq!(member["raft_id_text"], member["raft_id"].as_u64().unwrap().to_string());
+    assert_eq!(member["raft_id_text"], member["raft_id"].as_str().unwrap());
     right.wait().unwrap();
     let log = fs::read_to_string(log).unwrap();
     for expected in [

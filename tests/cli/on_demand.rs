@@ -290,9 +290,19 @@ async fn cleaning_up_the_folder_of_a_task_does_not_delete_the_files_of_a_mount_i
     let disk = cluster.folder().join("disk");
     fs::create_dir(&disk).unwrap();
     fs::write(disk.join("data"), "precious").unwrap();
-    let script = r#"mkdir mnt && mount --bind "$0" mnt && pwd"#;
-    let task = Ran::of(&cluster.cli(&["run", "--", "sh", "-c", script, disk.to_str().unwrap()])).with_code(0);
-    let folder = PathBuf::from(task.stdout.trim());
+    // A confined task cannot mount anything, so the test does it.
+    let script = r#"mkdir mnt && pwd >"$0/new" && mv "$0/new" "$0/where"; until [ -e mnt/data ]; do sleep 0.1; done"#;
+    let mut run = cluster.cli_command(&["run", "--", "sh", "-c", script, disk.to_str().unwrap()]);
+    let mut task = run.stdin(Stdio::null()).spawn().unwrap();
+    let read = || fs::read_to_string(disk.join("where")).ok();
+    let folder = wait_until_blocking("the folder of the task", SOON, read, Option::is_some).unwrap();
+    let folder = PathBuf::from(folder.trim());
+    let mount = Command::new("mount")
+        .arg("--bind")
+        .arg(&disk)
+        .arg(folder.join("mnt"))
+        .status();
+    assert!(mount.unwrap().success() && task.wait().unwrap().success());
 
     let log = || cluster.node("n1").log_tail(1_000);
     let log = wait_until_blocking("the deletion to fail", SOON, log, |log| {

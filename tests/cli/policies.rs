@@ -156,7 +156,7 @@ async fn clients_wait_for_their_database_and_a_broken_child_fails_alone() {
     let folder = cluster.folder();
     let text = format!(
         r#"name = "t"
-        when_spent = "hold"
+        recover = "never"
         intensity = {{ max_restarts = 1, within = "1m" }}
         [[children]]
         id = "app"

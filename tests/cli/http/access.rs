@@ -90,7 +90,7 @@ async fn a_token_allows_only_its_role_and_path_on_voters_and_agents() {
     let is_stored = |text: &str| {
         Command::new("grep")
             .args(["-rqF", text])
-            .arg(cluster.folder())
+            .arg(cluster.root())
             .status()
             .unwrap()
             .success()
@@ -109,8 +109,8 @@ async fn health_checks_quote_a_child_only_to_a_viewer_and_metrics_can_be_private
         return;
     };
     let check = "ready = { exec = ['sh', '-c', 'echo swordfish; exit 1'], within = '1s' }";
-    let spec =
-        format!("name = 'db'\nintensity.max_restarts = 0\n[[children]]\nid = 'a'\ncommand = ['sleep', '99']\n{check}");
+    let fails = "intensity.max_restarts = 0\nwhen_spent = 'escalate'\nrecover = 'never'";
+    let spec = format!("name = 'db'\n{fails}\n[[children]]\nid = 'a'\ncommand = ['sleep', '99']\n{check}");
     admin.send("PUT /v1/specs/db", spec).ok();
     let nobody = Curl::default().at(&mut cluster, "n1");
     let strangers = [
