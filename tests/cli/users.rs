@@ -90,7 +90,7 @@ async fn a_child_with_a_user_owns_its_folder_and_cannot_read_the_files_of_its_no
     symlink(cluster.folder(), own.join("soft")).unwrap();
     fs::hard_link(&outside, own.join("hard")).unwrap();
     let private = Command::new("find")
-        .arg(cluster.folder())
+        .arg(cluster.root())
         .args([
             "-name",
             "key.pem",

@@ -31,8 +31,8 @@ async fn account(message: &mut Incoming<Deposit, Account>) -> Result<i64, Failur
         amount => message.state.balance += amount,
     }
     let mail = message.send("/bank/mail", &message.key)?;
-    mail.key("mail").expires(WAIT).header("kind", "receipt").unique();
-    message.send("/bank/mail", "later")?.delay(WAIT);
+    mail.key("mail").header("kind", "receipt").unique();
+    message.send("/bank/mail", "later")?.delay(WAIT).expires(WAIT * 2);
     Ok(message.state.balance)
 }
 

@@ -20,7 +20,10 @@ fn a_new_session_gets_the_advised_lease_if_its_node_supports_that_and_keeps_it_u
     let load = &mut fleet::running(1, 1);
     load.step(Command::AdviseLease(ms(10_000)));
     fleet::join(load, "new");
-    load.step(load.join("old", 1));
+    let Command::GrantKnownSession { request, .. } = load.join("old", 1) else {
+        unreachable!("a grant")
+    };
+    load.step(Command::GrantSession(request));
     load.step(Command::AdviseLease(Duration::ZERO));
     assert_eq!(
         ["n1", "new", "old"].map(|node| session(load, node).lease.as_secs()),

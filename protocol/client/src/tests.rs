@@ -599,9 +599,8 @@ fn taken_in(write: &Write) -> Result<Changed, Rejection> {
 /// The number of a message that the mailbox refuses.
 const REFUSED: u64 = 7;
 
-/// Sends one message, and then ten concurrently, to a fake node. That node accepts several writes in one request only
-/// if `takes_several` is set. Returns the number of writes in each request that it accepted.
-async fn ten_at_once(takes_several: bool) -> Vec<usize> {
+/// Sends one message, and then ten concurrently, to a fake node. Returns the number of writes in each request.
+async fn ten_at_once() -> Vec<usize> {
     let folder = TempDir::new().unwrap();
     let seen: Arc<Mutex<Vec<usize>>> = Arc::default();
     let noted = seen.clone();
@@ -611,7 +610,7 @@ async fn ten_at_once(takes_several: bool) -> Vec<usize> {
                 lock(&noted).push(1);
                 taken_in(&write).map(Reply::Changed)
             }
-            Call::Writes(writes) if takes_several => {
+            Call::Writes(writes) => {
                 lock(&noted).push(writes.len());
                 Ok(Reply::Written(writes.iter().map(taken_in).collect()))
             }
@@ -642,14 +641,8 @@ async fn ten_at_once(takes_several: bool) -> Vec<usize> {
 
 #[tokio::test]
 async fn messages_that_are_sent_at_the_same_time_travel_together_and_each_has_its_own_answer() {
-    let seen = ten_at_once(true).await;
+    let seen = ten_at_once().await;
     assert_eq!(seen, [1, 10], "the first of all, and all that came at once");
-}
-
-#[tokio::test]
-async fn writes_are_not_batched_for_a_node_that_does_not_support_batches() {
-    let seen = ten_at_once(false).await;
-    assert!(seen.len() >= 11 && seen.iter().all(|count| *count == 1), "{seen:?}");
 }
 
 #[tokio::test]

@@ -487,20 +487,27 @@ mod tests {
 
     #[test]
     fn a_command_that_an_older_voter_cannot_read_is_refused_until_the_rules_are_raised() {
-        let (mut settled, mut refused) = proposal(None);
-        settled.command = settlement_command(vec![WorkerResult::Returned]);
-        let mut waiting = vec![settled, proposal(None).0];
-        refuse_unreadable(2, &mut waiting);
+        let (mut sent, mut refused) = proposal(None);
+        let unique = NewMessage::of("x").with_key("k").unique();
+        sent.command = Command::Write(Write {
+            client: ClientId(1),
+            sequence: 1,
+            lowest_unanswered: 1,
+            change: Change::send("/t/a".parse().unwrap(), vec![unique], None),
+            by: None,
+        });
+        let mut waiting = vec![sent, proposal(None).0];
+        refuse_unreadable(10, &mut waiting);
         assert_eq!(waiting.len(), 2);
-        refuse_unreadable(1, &mut waiting);
+        refuse_unreadable(9, &mut waiting);
         assert_eq!(waiting.len(), 1);
         let refused = refused.try_recv();
         assert!(
             matches!(
                 refused,
                 Ok(Ok(Err(Rejection::RulesTooOld {
-                    needed: 2,
-                    current: 1,
+                    needed: 10,
+                    current: 9,
                     ..
                 })))
             ),

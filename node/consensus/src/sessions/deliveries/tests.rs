@@ -103,6 +103,16 @@ async fn with_worker(plane: &FakeControlPlane) -> SessionId {
     session
 }
 
+/// The next message, except those that name the version of the rules. `None` if the leader is silent for a minute.
+async fn receive(from_leader: &mut mpsc::Receiver<LeaderMessage>) -> Option<LeaderMessage> {
+    loop {
+        match tokio::time::timeout(Duration::from_secs(60), from_leader.recv()).await {
+            Ok(Some(LeaderMessage::Rules(_))) => {}
+            other => return other.ok()?,
+        }
+    }
+}
+
 #[test]
 fn a_runner_gets_each_missing_delivery_once_and_waiting_ones_share_a_message() {
     simulated(async {
@@ -112,18 +122,14 @@ fn a_runner_gets_each_missing_delivery_once_and_waiting_ones_share_a_message() {
             send(&plane, sequence).await;
         }
         let (to_leader, messages) = mpsc::channel(8);
-        let (answer, mut from_leader) = mpsc::channel(1);
+        // The version of the rules takes one place, and the first deliveries take the other.
+        let (answer, mut from_leader) = mpsc::channel(2);
         drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
-        let mut next = async || {
-            let message = tokio::time::timeout(Duration::from_secs(60), from_leader.recv())
-                .await
-                .expect("silent");
-            match message {
-                Some(LeaderMessage::Deliveries { session: of, hands }) if of == session => {
-                    hands.into_iter().map(|hand| hand.number).collect::<Vec<_>>()
-                }
-                other => panic!("{other:?} instead of messages"),
+        let mut next = async || match receive(&mut from_leader).await {
+            Some(LeaderMessage::Deliveries { session: of, hands }) if of == session => {
+                hands.into_iter().map(|hand| hand.number).collect::<Vec<_>>()
             }
+            other => panic!("{other:?} instead of messages"),
         };
         to_leader
             .send(RunnerMessage::Holds {
@@ -174,9 +180,7 @@ fn deliveries_pause_at_the_byte_limit_of_the_runner_until_one_is_settled() {
         drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
         let mut sent = async || {
             let mut numbers = Vec::new();
-            while let Ok(Some(LeaderMessage::Deliveries { hands, .. })) =
-                tokio::time::timeout(Duration::from_secs(1), from_leader.recv()).await
-            {
+            while let Some(LeaderMessage::Deliveries { hands, .. }) = receive(&mut from_leader).await {
                 numbers.extend(hands.iter().map(|hand| hand.number));
             }
             numbers
@@ -210,17 +214,10 @@ fn deliveries_pause_at_the_byte_limit_of_the_runner_until_one_is_settled() {
 }
 
 #[test]
-fn a_runner_that_supports_the_rules_version_is_told_that_version_once_before_its_deliveries() {
+fn a_runner_is_told_the_version_of_the_rules_once_before_its_deliveries() {
     simulated(async {
         let plane = FakeControlPlane::start();
         let session = with_worker(&plane).await;
-        let knows = Command::NodeKnows {
-            node: node(),
-            session,
-            rules: RULES,
-            enforces: None,
-        };
-        plane.control.propose(knows).await.unwrap().unwrap();
         let (to_leader, messages) = mpsc::channel(8);
         let (answer, mut from_leader) = mpsc::channel(1);
         drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
@@ -246,7 +243,7 @@ fn a_runner_that_supports_the_rules_version_is_told_that_version_once_before_its
 }
 
 #[test]
-fn each_stream_names_a_cancelled_delivery_once_if_the_node_can_read_that() {
+fn each_stream_names_a_cancelled_delivery_once() {
     simulated(async {
         let plane = FakeControlPlane::start();
         let session = with_worker(&plane).await;
@@ -258,14 +255,7 @@ fn each_stream_names_a_cancelled_delivery_once_if_the_node_can_read_that() {
             by: Requester::Operator,
         };
         write(&plane, 4, cancel).await;
-        for (rules, times) in [(8, 0), (RULES, 1), (RULES, 1)] {
-            let knows = Command::NodeKnows {
-                node: node(),
-                session,
-                rules,
-                enforces: None,
-            };
-            plane.control.propose(knows).await.unwrap().unwrap();
+        for _stream in 0..2 {
             let (to_leader, messages) = mpsc::channel(8);
             let (answer, mut from_leader) = mpsc::channel(1);
             drop(tokio::spawn(serve(node(), messages, answer, plane.control.clone())));
@@ -276,11 +266,11 @@ fn each_stream_names_a_cancelled_delivery_once_if_the_node_can_read_that() {
             };
             to_leader.send(holds).await.unwrap();
             let mut sent = Vec::new();
-            while let Ok(Some(word)) = tokio::time::timeout(Duration::from_secs(1), from_leader.recv()).await {
-                sent.push(word);
+            while let Some(message) = receive(&mut from_leader).await {
+                sent.push(message);
             }
             let hands = vec![2];
-            assert_eq!(sent, vec![LeaderMessage::Cancel { session, hands }; times]);
+            assert_eq!(sent, [LeaderMessage::Cancel { session, hands }]);
         }
     });
 }

@@ -155,7 +155,7 @@ fn the_new_desired_state_is_sent_before_the_confirmation_of_an_observation() {
         let plane = FakeControlPlane::start();
         let (mut runner, first) = Runner::start(&plane).await;
         runner.observe(1, exited(&first)).await;
-        let LeaderMessage::Desired(next) = runner.receive().await else {
+        let LeaderMessage::Changes(DesiredChanges { changed: next, .. }) = runner.receive().await else {
             panic!("not told what to run next")
         };
         assert!(next.run[0].incarnation > first.run[0].incarnation);
@@ -305,7 +305,12 @@ fn a_repeated_observation_is_proposed_again_only_after_it_has_failed() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         plane.commits.store(true, Ordering::Relaxed);
         runner.observe(7, started.clone()).await; // Out of order.
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        let lacks = LeaderMessage::Lacks {
+            session: runner.session,
+            refused: 7,
+            expected: 5,
+        };
+        assert_eq!(runner.receive().await, lacks);
         for number in 5..=7 {
             runner.observe(number, started.clone()).await;
         }
@@ -332,7 +337,7 @@ fn settlements_wait_for_their_budget_and_the_desired_state_is_sent_meanwhile() {
             by: None,
         };
         plane.control.propose(Command::Write(write)).await.unwrap().unwrap();
-        assert!(matches!(runner.receive().await, LeaderMessage::Desired(_)));
+        assert!(matches!(runner.receive().await, LeaderMessage::Changes(_)));
         assert_eq!(plane.observations_proposed(), [0; 0]);
         drop(permit);
         assert_eq!(
