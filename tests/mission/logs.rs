@@ -200,7 +200,11 @@ async fn text_of_children_and_messages_neither_forges_lines_nor_controls_the_ter
     printed(&cluster, "logs /m/w", "forged", 1);
     printed(&cluster, "logs /m/w --output json", r"forged\u001b[1A\u202e", 1);
     let lost = child("a", "true") + r#"cwd = "/nowhere\nforged\u001b[1A\u202e""#;
-    spec_file(&cluster, "t.toml", &format!("name = 't'\n{lost}"));
+    spec_file(
+        &cluster,
+        "t.toml",
+        &format!("name = 't'\nwhen_spent = 'escalate'\nrecover = 'never'\n{lost}"),
+    );
     for line in [
         "apply t.toml --wait",
         "events",

@@ -176,7 +176,7 @@ async fn reading_commands_print_tables_and_sentences_on_standard_output() {
         ("history /t/stay", "no run of /t/stay has ended yet"),
         (
             "explain /t/once",
-            "the budget of /t has 1 of 5 in 10 s spent; after 5 more crashes, /t escalates",
+            "its own budget has 1 of 5 in 10 s spent; after 5 more crashes, it fails alone",
         ),
         ("node ls", "n1    voter  up     2"),
         ("cluster status", "n1     leader"),

@@ -91,6 +91,8 @@ async fn five_restarts_are_made_and_the_sixth_crash_escalates_with_its_evidence(
         .apply(&format!(
             r#"
 name = "t"
+when_spent = "escalate"
+recover = "never"
 intensity = {{ max_restarts = 5, within = "60s" }}
 [[children]]
 id = "always"
@@ -160,6 +162,8 @@ async fn nested_restart_budgets_multiply_and_the_failed_root_shows_the_original_
         .apply(&format!(
             r#"
 name = "ladder"
+when_spent = "escalate"
+recover = "never"
 intensity = {{ max_restarts = 2, within = "60s" }}
 [[children]]
 id = "pool"

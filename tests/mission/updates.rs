@@ -27,12 +27,11 @@ async fn a_running_process_gets_its_new_probe_signal_and_grace_and_never_runs_tw
     const READY: &str = "ready = { exec = ['test', '-d', 'lock'] }";
     let patient = format!("{READY}\nstop_signal = 'SIGUSR1'\nshutdown = '30s'");
     let mut cluster = one_node().await;
-    let first = apply(
+    apply(
         &cluster,
         "old",
         "ready = { exec = ['false'], within = '10m' }\nshutdown = '10ms'",
     );
-    assert!(first.stderr.contains("share the default restart budget"), "{first:#?}");
     let started = wait_until(
         "the start",
         SOON,

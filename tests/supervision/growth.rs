@@ -250,7 +250,7 @@ fn the_runs_of_a_lost_node_end_in_steps() {
 #[cfg_attr(debug_assertions, ignore = "slow; runs with --profile optimized")]
 fn the_children_of_a_large_node_count_as_stopped_and_not_as_lost_after_a_cluster_shutdown() {
     let mut load = finished(running(workers(2_100), 2_100));
-    let Command::GrantSession(mut request) = load.join("n1", 2_100) else {
+    let Command::GrantKnownSession { mut request, .. } = load.join("n1", 2_100) else {
         unreachable!()
     };
     request.proven_over = vec![load.run("/t/p/0").session];

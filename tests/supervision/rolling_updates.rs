@@ -12,7 +12,7 @@ use pando_supervision::{Command, EventKind, report};
 
 fn web(version: &str, count: u32, keys: &str) -> TreeSpec {
     written(
-        "name = 't'",
+        "name = 't'\nrecover = 'never'",
         &[
             ("db", ""),
             ("web", &format!("count = {count}\nenv.V = '{version}'\n{keys}")),
@@ -20,7 +20,7 @@ fn web(version: &str, count: u32, keys: &str) -> TreeSpec {
     )
 }
 
-const HALT: &str = "update = {}";
+const HALT: &str = "update.otherwise = 'halt'";
 const REVERT: &str = "update.otherwise = 'revert'";
 
 /// Three workers of version `a`, and an update to `b` that has just begun.
@@ -142,7 +142,7 @@ fn the_same_spec_makes_a_halted_update_try_again() {
 
 #[test]
 fn a_worker_that_never_stays_healthy_halts_the_update_at_its_deadline() {
-    let mut world = updating("update.within = '30s'");
+    let mut world = updating("update = { within = '30s', otherwise = 'halt' }");
     for _ in 0..4 {
         assert_eq!(
             (settled(&world).stuck, after(&mut world, 8_000).as_str()),
@@ -210,7 +210,7 @@ fn a_wrong_liveness_check_reaches_only_the_first_worker() {
 
 #[test]
 fn on_exit_escalate_in_a_new_version_does_not_stop_the_workers_of_the_old_version() {
-    let mut world = updating("update = {}\non_exit = [{ code = 1, do = 'escalate' }]");
+    let mut world = updating("update.otherwise = 'halt'\non_exit = [{ code = 1, do = 'escalate' }]");
     world.crash("/t/web/0", 1);
     assert_eq!(
         (after(&mut world, 60_000).as_str(), world.history("/t/web/1").len()),
@@ -282,7 +282,8 @@ fn a_new_place_moves_one_worker_at_a_time() {
 
 #[test]
 fn an_update_replaces_children_in_spec_order_and_a_failing_added_child_stops_no_sibling() {
-    let spec = |children: &[(&str, &str)]| written("name = 't'\nupdate = {}", children);
+    let spec =
+        |children: &[(&str, &str)]| written("name = 't'\nrecover = 'never'\nupdate.otherwise = 'halt'", children);
     let mut world = World::new(&["n1"]);
     world.apply(&spec(&[("z", ""), ("a", "")]));
     world.apply(&spec(&[("z", "cwd = 'new'"), ("a", "cwd = 'new'")]));
@@ -375,7 +376,7 @@ fn a_version_that_has_passed_no_liveness_check_by_its_deadline_halts_the_update(
         world.apply(&web(
             "b",
             3,
-            &format!("update = {{ healthy_for = '1s', within = '5s' }}\n{alive}"),
+            &format!("update = {{ healthy_for = '1s', within = '5s', otherwise = 'halt' }}\n{alive}"),
         ));
         assert_eq!(after(&mut world, 60_000), "baa");
         assert_eq!(

@@ -58,7 +58,7 @@ impl Restarted {
     }
 
     fn join_as(&mut self, name: &str, role: NodeRole) {
-        let Command::GrantSession(mut request) = self.load.join(name, 10) else {
+        let Command::GrantKnownSession { mut request, .. } = self.load.join(name, 10) else {
             unreachable!()
         };
         request.role = role;

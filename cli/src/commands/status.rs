@@ -332,8 +332,6 @@ no node has joined yet
             "{text}"
         );
         let no_leader = vec![Problem::no_leader("an election is under way")];
-        stale.add_problems(no_leader.clone(), &view(true, 0));
-        assert_eq!(render(&stale, None, &calm(), false), text);
         stale.add_problems(no_leader, &view(false, 0));
         let text = render(&stale, None, &calm(), false);
         assert!(

@@ -147,8 +147,8 @@ mod tests {
     }
 
     #[test]
-    fn a_text_may_have_a_raw_tab_or_line_break_as_in_earlier_releases() {
-        assert!(parse("{\"a\": \"one\ttwo\nthree\"}").is_ok());
+    fn a_raw_tab_or_line_break_in_a_string_is_refused() {
+        assert!(parse("{\"a\": \"one\ttwo\nthree\"}").is_err());
     }
 
     #[test]

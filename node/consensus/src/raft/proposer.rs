@@ -445,6 +445,7 @@ fn answer(reply: oneshot::Sender<Result<Outcome, NotProposed>>, outcome: Result<
 #[cfg(test)]
 mod tests {
     use pando_protocol::ids::ClientId;
+    use pando_protocol::keyed::Sending;
     use pando_protocol::mail::{Letters, NewMessage, Settlement, WorkerResult};
     use pando_protocol::message::{Change, Write};
     use pando_protocol::session::Observation;
@@ -493,7 +494,7 @@ mod tests {
             client: ClientId(1),
             sequence: 1,
             lowest_unanswered: 1,
-            change: Change::send("/t/a".parse().unwrap(), vec![unique], None),
+            change: Change::SendWith(Box::new(Sending::new("/t/a".parse().unwrap(), vec![unique]))),
             by: None,
         });
         let mut waiting = vec![sent, proposal(None).0];

@@ -74,54 +74,39 @@ fn a_guard_that_hangs_for_good_is_killed_and_the_node_ends_once_all_is_gone() {
 }
 
 #[test]
-fn from_rules_version_8_a_start_that_waits_for_a_late_guard_is_returned_to_the_leader() {
-    for (rules, is_given_back) in [(7, false), (8, true)] {
-        simulate(Guard::Works, async |world| {
-            world.leader_sends(LeaderMessage::Rules(rules)).await;
-            world.runs(&[1]).await;
-            world.pass(LEASE).await;
-            world.guard_does(Guard::Hangs);
-            world.pass(LEASE - BEAT * 3).await;
-            assert_eq!(
-                world.orders(),
-                Vec::from_iter(is_given_back.then_some(Order::Withdraw(1)))
-            );
-            let incarnation = Incarnation(1);
-            world
-                .happens(ChildEvent::Observed(Observation::NeverStarted {
-                    path: path(),
-                    incarnation,
-                }))
-                .await;
-            assert_eq!(
-                matches!(world.observed().await.2, Observation::GivenBack { .. }),
-                is_given_back
-            );
-        });
-    }
+fn a_start_that_waits_for_a_late_guard_is_returned_to_the_leader() {
+    simulate(Guard::Works, async |world| {
+        world.runs(&[1]).await;
+        world.pass(LEASE).await;
+        world.guard_does(Guard::Hangs);
+        world.pass(LEASE - BEAT * 3).await;
+        assert_eq!(world.orders(), [Order::Withdraw(1)]);
+        let incarnation = Incarnation(1);
+        world
+            .happens(ChildEvent::Observed(Observation::NeverStarted {
+                path: path(),
+                incarnation,
+            }))
+            .await;
+        assert!(matches!(world.observed().await.2, Observation::GivenBack { .. }));
+    });
 }
 
 #[test]
-fn from_rules_version_8_a_start_whose_reaper_is_too_late_is_returned_to_the_leader() {
-    for (rules, is_given_back) in [(7, false), (8, true)] {
-        simulate(Guard::Works, async |world| {
-            world.leader_sends(LeaderMessage::Rules(rules)).await;
-            world.runs(&[1]).await;
-            let incarnation = Incarnation(1);
-            let run = pando_node_guard::messages::RunId { incarnation, probe: 0 };
-            world.happens(ChildEvent::Guard(FromGuard::TooLate { run })).await;
-            world
-                .happens(ChildEvent::Observed(Observation::NeverStarted {
-                    path: path(),
-                    incarnation,
-                }))
-                .await;
-            assert_eq!(
-                matches!(world.observed().await.2, Observation::GivenBack { .. }),
-                is_given_back
-            );
-        });
-    }
+fn a_start_whose_reaper_is_too_late_is_returned_to_the_leader() {
+    simulate(Guard::Works, async |world| {
+        world.runs(&[1]).await;
+        let incarnation = Incarnation(1);
+        let run = pando_node_guard::messages::RunId { incarnation, probe: 0 };
+        world.happens(ChildEvent::Guard(FromGuard::TooLate { run })).await;
+        world
+            .happens(ChildEvent::Observed(Observation::NeverStarted {
+                path: path(),
+                incarnation,
+            }))
+            .await;
+        assert!(matches!(world.observed().await.2, Observation::GivenBack { .. }));
+    });
 }
 
 #[test]

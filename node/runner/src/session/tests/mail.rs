@@ -157,42 +157,6 @@ fn settlements_are_batched_while_an_earlier_batch_is_unconfirmed() {
 }
 
 #[test]
-fn a_result_with_effects_becomes_a_failure_until_the_leader_announces_rules_version_7() {
-    simulate(Guard::Works, async |world| {
-        world.runs(&[1]).await;
-        let with_effects = |hand| {
-            vec![Settlement {
-                hand,
-                word: WorkerResult::DoneWith(Box::default()),
-            }]
-        };
-        world
-            .happens(ChildEvent::Settled {
-                incarnation: Incarnation(1),
-                settlements: with_effects(1),
-            })
-            .await;
-        let Observation::Settled(batch) = world.observed().await.2 else {
-            panic!("no settlements")
-        };
-        assert!(
-            matches!(&batch[0].word, WorkerResult::Failed { error } if error.contains("upgrade")),
-            "{batch:?}"
-        );
-        world.applied(FIRST, 1).await;
-        world.leader_sends(LeaderMessage::Rules(7)).await;
-        world.pass(BEAT / 4).await;
-        world
-            .happens(ChildEvent::Settled {
-                incarnation: Incarnation(1),
-                settlements: with_effects(2),
-            })
-            .await;
-        assert_eq!(world.observed().await.2, Observation::Settled(with_effects(2)));
-    });
-}
-
-#[test]
 fn all_settlements_of_a_run_are_reported_before_its_exit() {
     simulate(Guard::Works, async |world| {
         world.runs(&[1]).await;
