@@ -23,6 +23,8 @@ command = ["sleep", "1000"]
 
 const BROKEN: &str = r#"
 name = "broken"
+when_spent = "escalate"
+recover = "never"
 intensity = { max_restarts = 1, within = "300s" }
 [[children]]
 id = "always"

@@ -497,7 +497,7 @@ fn a_child_that_keeps_exiting_with_0_is_not_called_failing() {
 #[test]
 fn a_halted_revert_suggests_applying_the_spec_again_instead_of_another_revert_and_that_works() {
     let spec = |cwd| {
-        let keys = format!("count = 2\ncwd = '{cwd}'\nupdate.healthy_for = '1s'");
+        let keys = format!("count = 2\ncwd = '{cwd}'\nupdate = {{ healthy_for = '1s', resume = false }}");
         written("name = 't'", &[("web", &keys)])
     };
     let mut watched = Watched::with(FRESH_BUDGETS, &[("web", "count = 2")]);

@@ -52,6 +52,7 @@ const HIDING: &str = r#"
 name = "t"
 [[children]]
 id = "w"
+confine = false # A confined process cannot raise the limit that marks it.
 command = ["sh", "-c", """
 perl -e 'setpgrp(0, 0); $0 = "x" x 4000; syswrite STDOUT, $$ . $/; sleep 300' >> pids &
 env -i sh -c 'echo $$ >> pids; exec sleep 300' &

@@ -232,7 +232,7 @@ fn a_test_call_names_the_reason_for_a_failure_but_not_the_secret_of_the_url() {
     assert_eq!(ntfy.requests()[0].headers["authorization"], "Basic OnRrXzE=");
 
     let unknown = Server::start("/typo", |_, _| (200, "", "OK (not found)"));
-    let (code, text) = alert(&["--test", "--ping-url", &unknown.url, "--", "true"]);
+    let (code, text) = alert(&["--test", "--ping-url", &unknown.url, "--", "/bin/true"]);
     assert!(code == Some(1) && text.contains("knows no such check"), "{text}");
 }
 

@@ -413,7 +413,7 @@ fn a_smaller_count_cannot_leave_only_the_version_that_has_halted() {
         ("b", 1, HALT, true),
         ("b", 2, HALT, false),
         ("c", 1, HALT, false),
-        ("b", 1, "", false),
+        ("b", 1, "update = false", false),
     ] {
         let mut world = updating(HALT);
         world.crash_times("/t/web/0", 6);
