@@ -103,7 +103,7 @@ async fn the_rust_program_that_follows_the_manual_of_the_last_release_works() {
         format!("[[children]]\nid = '{id}'\ncommand = [{program:?}, '{part}']\n{keys}\n")
     };
     let children = [
-        child("accounts", "account", "mailbox = {}"),
+        child("accounts", "account", "mailbox.keep_results = '1h'"),
         child("mail", "echo", "mailbox = {}"),
         child("client", "client", "job = true"),
     ];
