@@ -28,10 +28,12 @@ pub fn prepare(config: &Config) -> Confining {
     ));
     let (hidden, visible): (Vec<_>, Vec<_>) = hidden.into_iter().partition(|path| can_hide(path));
     let hidden = outermost(hidden);
-    let mut report = NodeConfinement::default();
-    report.problem = hiding::check_kernel().err();
-    report.exposed = describe_visible(&visible, key.as_deref());
-    report.only_if_required = is_set(DEV_VARIABLE) && !is_set(DEV_CONFINES_VARIABLE);
+    let mut report = NodeConfinement {
+        problem: hiding::check_kernel().err(),
+        exposed: describe_visible(&visible, key.as_deref()),
+        only_if_required: is_set(DEV_VARIABLE) && !is_set(DEV_CONFINES_VARIABLE),
+        ..NodeConfinement::default()
+    };
     report.child_user.clone_from(&config.child_user);
     match (&report.problem, &report.exposed) {
         (Some(why), _) => tracing::info!(why, "this node cannot confine children"),

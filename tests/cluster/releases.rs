@@ -182,3 +182,14 @@ async fn send_until(client: Client, stop: CancellationToken) -> u64 {
     }
     sent
 }
+
+/// Applies a spec with the CLI of 0.9, because the defaults of this build need newer rules.
+fn apply_with_0_9(cluster: &Cluster, spec: &str) {
+    std::fs::write(cluster.folder().join("t.toml"), spec).unwrap();
+    let mut apply = Command::new(programs::of_release("0.9").join("pando"));
+    apply.args(["apply", "t.toml", "--wait"]).current_dir(cluster.folder());
+    apply.env("PANDO_ENDPOINTS", cluster.address("n2"));
+    apply.env("PANDO_IDENTITY", cluster.folder().join("admin"));
+    let (code, text) = said(&apply.output().unwrap());
+    assert_eq!(code, Some(0), "{text}");
+}

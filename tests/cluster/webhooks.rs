@@ -142,6 +142,10 @@ async fn a_webhook_that_redirects_is_a_problem_until_it_takes_the_calls_that_hav
     let log = cluster.done(&["logs", "/alerts/webhook"]);
     assert!(!text.contains("secret") && !log.contains("secret"), "{text}{log}");
 
+    // The pause after the third call is longer than that between two polls, so the child sees its own problem.
+    let calls = async || webhook.requests().len();
+    wait_until("three calls", SOON, calls, |calls| *calls >= 3).await;
+
     // Only the outbox still knows this problem when the webhook returns.
     cluster.done(&["delete", "broken", "--wait"]);
     is_mended.store(true, Ordering::SeqCst);

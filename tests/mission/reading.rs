@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 /// [`TREE`], after the crash of `once`, whole again.
 async fn with_tree() -> Cluster {
     let cluster = one_node().await;
-    spec_file(&cluster, "t.toml", TREE);
+    // A node that runs as root would warn of confined children.
+    spec_file(&cluster, "t.toml", &format!("confine = false\n{TREE}"));
     pando(&cluster, "apply t.toml").with_code(0);
     wait_until(
         "the crash",

@@ -17,7 +17,7 @@ fn apply(cluster: &Cluster, id: &str, keys: &str) -> Ran {
     spec_file(
         cluster,
         "t.toml",
-        &format!("name = 't'\n[[children]]\n{other}\n[[children]]\n{child}"),
+        &format!("name = 't'\nconfine = false\n[[children]]\n{other}\n[[children]]\n{child}"),
     );
     pando(cluster, "apply t.toml").with_code(0)
 }

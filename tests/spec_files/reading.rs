@@ -37,7 +37,7 @@ fn the_values_in_the_complete_example_spec_are_the_defaults() {
     };
     assert_eq!(**web, same);
     assert_eq!((orders.count, orders.intensity), (3, Intensity::default()));
-    let plain = toml(&format!("{}mailbox = {{}}", CHILD)).unwrap();
+    let plain = toml(&format!("{CHILD}mailbox = {{}}")).unwrap();
     let Work::Process(plain) = &plain.root.children[0].work else {
         panic!("it is a process")
     };

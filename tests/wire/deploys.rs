@@ -37,11 +37,12 @@ pub fn compare(golden: &mut Golden) {
             ),
         ],
     );
-    let mut node = NodeConfinement::default();
-    node.problem = Some("why".into());
-    node.exposed = Some("what".into());
-    node.only_if_required = true;
-    node.child_user = Some("pando".into());
+    let node = NodeConfinement {
+        problem: Some("why".into()),
+        exposed: Some("what".into()),
+        only_if_required: true,
+        child_user: Some("pando".into()),
+    };
     golden.bytes(
         "ConfinementFields",
         &[

@@ -252,10 +252,12 @@ fn from_reaper() -> Vec<FromReaper> {
 }
 
 fn container_plan() -> ContainerPlan {
-    let mut mount = Mount::default();
-    mount.from = "app.conf".into();
-    mount.to = "/etc/app.conf".into();
-    mount.is_own = true;
+    let mount = Mount {
+        from: "app.conf".into(),
+        to: "/etc/app.conf".into(),
+        is_own: true,
+        ..Mount::default()
+    };
     ContainerPlan {
         run: 7,
         image: "/data/images/web".into(),

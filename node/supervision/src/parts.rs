@@ -358,7 +358,7 @@ pub(crate) fn with_parts(mut cluster: Cluster, parts: impl Iterator<Item = Part>
             Part::Assigned(node, id, path) => _ = session(&mut cluster, &node, id)?.assigned.insert(path),
             Part::Reserved(node, id, path) => _ = session(&mut cluster, &node, id)?.reserved.insert(path),
             Part::Delivery(node, id, number, held) => {
-                _ = session(&mut cluster, &node, id)?.deliveries.insert(number, held)
+                _ = session(&mut cluster, &node, id)?.deliveries.insert(number, held);
             }
             Part::Worker(path, name, worker) => _ = mailbox(&mut cluster, &path)?.workers.insert(name, worker),
             Part::Accusation(path, number, accusation) => {

@@ -28,7 +28,7 @@ class Testing(unittest.TestCase):
     def test_the_state_is_what_the_next_message_would_get(self) -> None:
         self.assertEqual(pando.test_blocking(lambda _: None, key="k", state={"a": 1}).state, {"a": 1})
         self.assertEqual(pando.test_blocking(lambda message: message.state.clear(), key="k", state={"a": 1}).state, {})
-        self.assertEqual(pando.test_blocking(lambda message: message.state.update(a={1: (2,)}), key="k").state, {"a": {"1": [2]}})
+        self.assertEqual(pando.test_blocking(lambda message: message.state.update(a={"1": (2,)}), key="k").state, {"a": {"1": [2]}})
 
     def test_what_would_fail_in_a_cluster_raises(self) -> None:
         self.assertRaises(pando.Reject, pando.test_blocking, count, 5)

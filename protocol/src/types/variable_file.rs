@@ -155,7 +155,7 @@ mod tests {
         for (bytes, cause) in [
             (&b"A=1\n# gr\xf6\xdfe"[..], "line 2 is not UTF-8"),
             (b"A=1\n# old\rB=2\r", "line 2 has a NUL or a CR"),
-            (b"A\0=\01\0", "line 1 has a NUL or a CR"),
+            (b"A\0=\x001\0", "line 1 has a NUL or a CR"),
         ] {
             let why = VariableFile::parse(bytes).unwrap_err();
             assert!(why.starts_with(cause), "{why}");

@@ -20,6 +20,8 @@ use rustix::process::Signal;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use super::apply_with_0_9;
+
 const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 const SPEC: &str = "name = 't'\n\
     [[children]]\nid = 'busy'\ncount = 2\ncommand = ['mail-worker']\nmailbox = {}\n\
@@ -36,7 +38,7 @@ async fn this_build_has_every_message_that_killed_voters_of_release_0_9_have_ack
         ..Options::default()
     })
     .await;
-    cluster.bring_up(SPEC).await;
+    apply_with_0_9(&cluster, SPEC);
     cluster.change(Change::Pause(path("/t/paused"))).await.unwrap();
     assert_eq!(cluster.status().await.rules, Some(9));
     let folders = VOTERS.map(|voter| cluster.node(voter).data());

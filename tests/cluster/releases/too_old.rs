@@ -38,12 +38,7 @@ fn wait_for_log(cluster: &mut Cluster, node: &str, words: &str) {
 async fn one_new_voter_among_two_of_0_9_raises_nothing_and_says_why() {
     let mut cluster = cluster_of_0_9(0).await;
     let spec = sleepers("name = 't'", &["w"]) + "place.require = ['name=n2']\non_disconnect = 'keep'\n";
-    std::fs::write(cluster.folder().join("t.toml"), spec).unwrap();
-    let mut apply = std::process::Command::new(programs::of_release("0.9").join("pando"));
-    apply.args(["apply", "t.toml", "--wait"]).current_dir(cluster.folder());
-    apply.env("PANDO_ENDPOINTS", cluster.address("n2"));
-    apply.env("PANDO_IDENTITY", cluster.folder().join("admin"));
-    assert_eq!(said(&apply.output().unwrap()).0, Some(0));
+    super::apply_with_0_9(&cluster, &spec);
     let pid = cluster.row("/t/w").await.pid;
     let (code, text) = said(&cluster.cli(&["node", "upgrade", "n1"]));
     assert!(code == Some(4) && text.contains("before 0.10: n1, n2, n3"), "{text}");

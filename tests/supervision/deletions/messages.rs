@@ -164,11 +164,12 @@ fn each_selector_of_messages_matches_only_its_own_and_several_must_all_match() {
         (Some("last"), None, Some("Timeout"), false, ""),
         (None, Some("disk"), Some("exit code 1"), false, ""),
     ] {
-        let mut filter = MessageFilter::default();
-        filter.key = key.map(Into::into);
-        filter.text = text.map(Into::into);
-        filter.last_error = last_error.map(Into::into);
-        filter.awaits_retry = awaits_retry;
+        let filter = MessageFilter {
+            key: key.map(Into::into),
+            text: text.map(Into::into),
+            last_error: last_error.map(Into::into),
+            awaits_retry,
+        };
         assert_eq!(matching(&story, &filter), set(expected), "{filter:?}");
     }
 }
@@ -190,8 +191,10 @@ fn the_last_error_of_a_message_is_that_of_its_newest_failure_since_its_redrive()
     }
     let (from, letters, rate) = (at(), Letters::default(), None);
     story.change(Change::Redrive { from, letters, rate }).unwrap();
-    let mut filter = MessageFilter::default();
-    filter.text = Some("Timeout".into());
+    let mut filter = MessageFilter {
+        text: Some("Timeout".into()),
+        ..MessageFilter::default()
+    };
     assert_eq!(matching(&story, &filter), set("redriven earlier newest"));
     filter.last_error = filter.text.take();
     assert_eq!(matching(&story, &filter), set("newest"));
@@ -201,8 +204,10 @@ fn the_last_error_of_a_message_is_that_of_its_newest_failure_since_its_redrive()
 fn the_preview_of_a_purge_counts_only_the_waiting_messages_that_match() {
     let story = stocked();
     for (key, expected) in [(None, set(WAITING).len()), (Some("delayed"), 2), (Some("running"), 0)] {
-        let mut filter = MessageFilter::default();
-        filter.key = key.map(Into::into);
+        let filter = MessageFilter {
+            key: key.map(Into::into),
+            ..MessageFilter::default()
+        };
         let among = Purgeable::Waiting(filter);
         let counts = report::last_errors(&story.sim.cluster, &at(), &among).unwrap();
         let with_error: u64 = counts.errors.iter().map(|(_, count)| count).sum();

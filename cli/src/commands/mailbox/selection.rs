@@ -37,10 +37,12 @@ impl FilterFlags {
 
     /// The filter for the cluster.
     pub fn filter(self) -> MessageFilter {
-        let mut filter = MessageFilter::default();
-        filter.key = self.key;
-        filter.text = self.error;
-        filter.last_error = self.last_error;
+        let filter = MessageFilter {
+            key: self.key,
+            text: self.error,
+            last_error: self.last_error,
+            ..MessageFilter::default()
+        };
         filter
     }
 }

@@ -56,16 +56,13 @@ pub fn render(rows: &[NodeRow], colour: bool) -> String {
             }
         };
         let mut confines = can(confine);
-        match &confinement {
-            Some(node) => {
-                why.extend(node.problem.as_deref().or(node.exposed.as_deref()));
-                if confine && node.exposed.is_some() {
-                    confines = Cell::styled("partly", Style::Yellow);
-                } else if confine && node.only_if_required {
-                    confines = "if true".into();
-                }
+        if let Some(node) = &confinement {
+            why.extend(node.problem.as_deref().or(node.exposed.as_deref()));
+            if confine && node.exposed.is_some() {
+                confines = Cell::styled("partly", Style::Yellow);
+            } else if confine && node.only_if_required {
+                confines = "if true".into();
             }
-            None => {}
         }
         let files = if open_files == 0 {
             can(false)

@@ -176,9 +176,6 @@ impl Api {
 }
 
 async fn answer_peer(answer: PeerAnswer, stream: IncomingStream) {
-    let answer = match answer {
-        other => other,
-    };
     if let Ok(body) = codec::encode::<ANSWER_LIMIT>(&answer) {
         deliver(body.into(), stream).await;
     }

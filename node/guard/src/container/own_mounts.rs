@@ -27,10 +27,12 @@ pub(super) fn resolve(plan: &ContainerPlan, image: &ImageSettings, private: &Pat
     let root = plan.image.join(CONTENT_FOLDER);
     let mut mounts = plan.mounts.clone();
     for volume in uncovered_volumes(&root, &image.volumes, &plan.mounts) {
-        let mut mount = Mount::default();
-        mount.from = format!("{VOLUMES}/{}", volume.display());
-        mount.to = format!("/{}", volume.display());
-        mount.is_own = true;
+        let mut mount = Mount {
+            from: format!("{VOLUMES}/{}", volume.display()),
+            to: format!("/{}", volume.display()),
+            is_own: true,
+            ..Mount::default()
+        };
         if !plan.is_guest {
             create_volume(plan, &mount.from, &root.join(volume))
                 .map_err(|error| format!("cannot create its volume {:?}: {error}", mount.to))?;
@@ -141,8 +143,10 @@ mod tests {
     fn an_image_volume_inside_a_mount_or_another_volume_gets_no_folder_of_its_own() {
         let root = tempfile::tempdir().unwrap();
         symlink("/srv", root.path().join("link")).unwrap();
-        let mut mount = Mount::default();
-        mount.to = "/srv/".into();
+        let mount = Mount {
+            to: "/srv/".into(),
+            ..Mount::default()
+        };
         let volumes = ["/a/b", "/a/", "/ab", "/srv", "/link/db", "/pando/x", "/", "../c"].map(String::from);
         assert_eq!(
             uncovered_volumes(root.path(), &volumes, &[mount]),

@@ -186,9 +186,11 @@ pub fn deliveries(
         let Some(known) = mailbox.messages.get(*message) else {
             continue;
         };
-        let mut marks = Marks::default();
-        marks.key = known.content.key().map(ToString::to_string);
-        marks.state = mailbox.state_of(known.content.key());
+        let marks = Marks {
+            key: known.content.key().map(ToString::to_string),
+            state: mailbox.state_of(known.content.key()),
+            ..Marks::default()
+        };
         // Count the key and its state towards the size of the batch. The state may grow by a third as base64, and 64
         // bytes cover the header names and length prefixes.
         weight += marks.key.as_ref().map_or(0, |_| {

@@ -504,12 +504,13 @@ fn message_row(of: &Path, number: u64, message: &Message, whole: bool) -> Messag
 fn marked_headers(content: &Content, whole: bool, state: Option<Payload>, enqueued: Option<u64>) -> Headers {
     let label = content.label();
     let mut headers = if whole { label.headers.clone() } else { Headers::new() };
-    let mut marks = Marks::default();
-    marks.key = label.key.as_deref().map(Into::into);
-    marks.state = state;
-    marks.expires = enqueued
-        .zip(label.expires)
-        .map(|(enqueued, time)| enqueued.saturating_add(time.as_millis() as u64));
+    let marks = Marks {
+        key: label.key.as_deref().map(Into::into),
+        state,
+        expires: enqueued
+            .zip(label.expires)
+            .map(|(enqueued, time)| enqueued.saturating_add(time.as_millis() as u64)),
+    };
     marks.put_into(&mut headers);
     headers
 }

@@ -66,7 +66,7 @@ impl Mail<'_> {
         match word {
             WorkerResult::Done { reply } => self.done(held, reply),
             WorkerResult::Untouched if self.cluster.follows(UNTOUCHED_IS_UNDELIVERED) => {
-                self.requeue(at, *number, None)
+                self.requeue(at, *number, None);
             }
             WorkerResult::Untouched => self.put_back(at, *number, false),
             WorkerResult::DoneWith(effects) => self.done_with(held, node, *effects),
@@ -75,7 +75,7 @@ impl Mail<'_> {
             }
             WorkerResult::Failed { error } => self.failed(held, node, &error, Fault::Failure, None),
             WorkerResult::RetryAfter { error, after } => {
-                self.failed(held, node, &error, Fault::RequestedDelay, Some(after))
+                self.failed(held, node, &error, Fault::RequestedDelay, Some(after));
             }
             WorkerResult::Hung { error } => {
                 self.count_crash(at, *number);

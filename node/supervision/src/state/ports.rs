@@ -140,9 +140,11 @@ impl TreePorts {
             if let Some((service, to)) = spec.service.as_ref().zip(spec.served_port()) {
                 let path = at.child(&child.id);
                 let address = service.socket();
-                let mut terms = ServiceTerms::default();
-                terms.allow = spec.allowed_clients.to_vec();
-                terms.needs_client_address = spec.proxy_protocol.is_some();
+                let terms = ServiceTerms {
+                    allow: spec.allowed_clients.to_vec(),
+                    needs_client_address: spec.proxy_protocol.is_some(),
+                    ..ServiceTerms::default()
+                };
                 self.terms.extend(terms.is_binding().then_some((service.port, terms)));
                 self.services.push(ServiceRoute {
                     path,

@@ -55,10 +55,12 @@ pub(super) fn draw_keys(rng: &mut SeededRng, spec: &mut TreeSpec) {
     paths.retain(|_| rng.once_in(6));
     paths.push(Path::root(&spec.name));
     for path in paths {
-        let mut pace = RecoverPace::default();
-        pace.base = ms([10, 200][rng.below(2)]);
-        pace.cap = ms(1_000);
-        pace.healthy_for = ms([100, 3_000][rng.below(2)]);
+        let pace = RecoverPace {
+            base: ms([10, 200][rng.below(2)]),
+            cap: ms(1_000),
+            healthy_for: ms([100, 3_000][rng.below(2)]),
+            ..RecoverPace::default()
+        };
         if !spec.policies.update.contains_key(&path) && rng.once_in(2) {
             spec.policies.no_update.insert(path.clone());
         }

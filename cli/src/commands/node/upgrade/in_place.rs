@@ -177,8 +177,10 @@ mod tests {
             ) {
                 return ScriptedAnswer::Answer(Box::new(Err(Rejection::Unknown)));
             }
-            let mut status = HandoverStatus::default();
-            status.stage = stages[watched.fetch_add(1, Ordering::SeqCst).min(stages.len() - 1)].clone();
+            let status = HandoverStatus {
+                stage: stages[watched.fetch_add(1, Ordering::SeqCst).min(stages.len() - 1)].clone(),
+                ..HandoverStatus::default()
+            };
             ScriptedAnswer::Answer(Box::new(Ok(Reply::Handover(Box::new(status)))))
         })
     }

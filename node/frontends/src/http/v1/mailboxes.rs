@@ -82,10 +82,12 @@ async fn list_messages(request: ApiRequest) -> ApiResult {
     let of = request.path()?;
     let page = request.params::<PageParams>()?;
     let FilterParams { key, text, last_error } = request.params()?;
-    let mut filter = MessageFilter::default();
-    filter.key = key;
-    filter.text = text;
-    filter.last_error = last_error;
+    let filter = MessageFilter {
+        key,
+        text,
+        last_error,
+        ..MessageFilter::default()
+    };
     let query = |after, limit, whole| Query::messages(of.clone(), filter.clone(), after, limit, whole);
     let (rows, view) = read!(request, query(page.after_number()?, page.limit()?, true), Messages);
     let mut next = rows.last().map(|row| row.number);

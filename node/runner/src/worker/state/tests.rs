@@ -296,9 +296,11 @@ fn the_reply_of_a_worker_is_dropped_if_the_sender_did_not_ask_for_one() {
 fn the_json_line_for_a_worker_has_key_and_state_as_top_level_fields_and_not_as_headers() {
     let mut scene = starting(&[]);
     let mut keyed = DeliveredMessage { asks: false, ..hand(1) };
-    let mut marks = Marks::default();
-    marks.key = Some("alice".into());
-    marks.state = Some("7".into());
+    let marks = Marks {
+        key: Some("alice".into()),
+        state: Some("7".into()),
+        ..Marks::default()
+    };
     marks.put_into(&mut keyed.headers);
     scene.state.deliver(vec![keyed], scene.now);
     let mut line = Vec::new();
@@ -318,8 +320,10 @@ fn a_result_drops_its_reply_if_nobody_asked_and_rejects_its_message_if_the_new_s
             asks: number != 4,
             ..hand(number)
         };
-        let mut marks = Marks::default();
-        marks.key = Some(format!("k{number}"));
+        let marks = Marks {
+            key: Some(format!("k{number}")),
+            ..Marks::default()
+        };
         marks.put_into(&mut hand.headers);
         hand
     };

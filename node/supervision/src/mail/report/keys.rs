@@ -40,8 +40,10 @@ pub fn key(cluster: &Cluster, of: &Path, key: &str) -> Result<(Vec<KeyRow>, KeyS
 }
 
 fn row(mailbox: &Mailbox, key: &str, whole: bool) -> KeyRow {
-    let mut row = KeyRow::default();
-    row.key = key.to_owned();
+    let mut row = KeyRow {
+        key: key.to_owned(),
+        ..KeyRow::default()
+    };
     if let Some(state) = mailbox.keys.state(key) {
         row.bytes = Some(state.len() as u64);
         match whole.then(|| state.shown()) {

@@ -218,11 +218,12 @@ impl Keys {
 impl Mailbox {
     /// The counts and sizes that describe the keys of this mailbox.
     pub fn key_summary(&self) -> KeySummary {
-        let mut summary = KeySummary::default();
-        summary.states = self.keys.state_count() as u64;
-        summary.state_bytes = self.keys.state_bytes;
-        summary.behind = self.keys.behind;
-        summary.held = self.keys.held;
+        let summary = KeySummary {
+            states: self.keys.state_count() as u64,
+            state_bytes: self.keys.state_bytes,
+            behind: self.keys.behind,
+            held: self.keys.held,
+        };
         summary
     }
 
