@@ -188,8 +188,8 @@ fn confine_comes_from_the_child_then_its_supervisors_and_skips_containers() {
         ("confine = true", "", Always),
         ("confine = true", "confine = 'if_possible'", IfPossible),
         ("variables.strict = true", "confine = '${var.strict}'", Always),
-        ("confine = true", image, Never),
-        (image, "image = false", IfPossible),
+        ("confine = true", &image, Never),
+        (&image, "image = false", IfPossible),
         ("", "env.confine = true", IfPossible),
     ] {
         let spec = toml(&text(root, child)).unwrap();

@@ -296,8 +296,10 @@ fn only_a_message_that_could_be_delivered_now_wakes_a_worker() {
 }
 
 fn send_with_one_key(world: &mut World, count: usize) {
-    let mut marks = pando_protocol::keyed::Marks::default();
-    marks.key = Some("tenant".into());
+    let marks = pando_protocol::keyed::Marks {
+        key: Some("tenant".into()),
+        ..Default::default()
+    };
     let mut message = NewMessage::of("work");
     marks.put_into(&mut message.headers);
     change(world, sending(vec![message; count]));

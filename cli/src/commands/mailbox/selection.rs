@@ -37,13 +37,12 @@ impl FilterFlags {
 
     /// The filter for the cluster.
     pub fn filter(self) -> MessageFilter {
-        let filter = MessageFilter {
+        MessageFilter {
             key: self.key,
             text: self.error,
             last_error: self.last_error,
             ..MessageFilter::default()
-        };
-        filter
+        }
     }
 }
 

@@ -27,7 +27,7 @@ pub(super) fn resolve(plan: &ContainerPlan, image: &ImageSettings, private: &Pat
     let root = plan.image.join(CONTENT_FOLDER);
     let mut mounts = plan.mounts.clone();
     for volume in uncovered_volumes(&root, &image.volumes, &plan.mounts) {
-        let mut mount = Mount {
+        let mount = Mount {
             from: format!("{VOLUMES}/{}", volume.display()),
             to: format!("/{}", volume.display()),
             is_own: true,

@@ -218,13 +218,12 @@ impl Keys {
 impl Mailbox {
     /// The counts and sizes that describe the keys of this mailbox.
     pub fn key_summary(&self) -> KeySummary {
-        let summary = KeySummary {
+        KeySummary {
             states: self.keys.state_count() as u64,
             state_bytes: self.keys.state_bytes,
             behind: self.keys.behind,
             held: self.keys.held,
-        };
-        summary
+        }
     }
 
     /// The current state of a key, which a worker gets together with a message of that key.
