@@ -31,6 +31,8 @@ children = [{ id = "connection", command = ["sleep", "1000"] }, { id = "subscrip
 """
 BILLING = """
 name = "billing"
+when_spent = "escalate"
+recover = "never"
 intensity = { max_restarts = 2, within = "1m" }
 
 [[children]]

@@ -22,7 +22,7 @@ fn a_deploy_whose_migration_fails_in_an_outage_finishes_although_the_leader_is_l
     let steps = [
         "/edition4/migrate ends: Code(1)",
         "/edition4/migrate ends: Code(0)",
-        "/edition4/app/0 ends: Signal(Signal(15))",
+        "/edition4/app/1 ends: Signal(Signal(15))",
         "all is well",
     ];
     assert_in_order(&trace, &steps);
