@@ -103,10 +103,10 @@ async fn with_worker(plane: &FakeControlPlane) -> SessionId {
     session
 }
 
-/// The next message, except those that name the version of the rules. `None` if the leader is silent for a minute.
+/// The next message, except those that name the version of the rules. `None` if the leader is silent for a second.
 async fn receive(from_leader: &mut mpsc::Receiver<LeaderMessage>) -> Option<LeaderMessage> {
     loop {
-        match tokio::time::timeout(Duration::from_secs(60), from_leader.recv()).await {
+        match tokio::time::timeout(Duration::from_secs(1), from_leader.recv()).await {
             Ok(Some(LeaderMessage::Rules(_))) => {}
             other => return other.ok()?,
         }
