@@ -118,7 +118,7 @@ impl NewMessage {
 }
 
 /// The key, state and expiry of a message. They are stored as reserved headers in a delivery
-/// ([`DeliveredMessage`](crate::mail::Hand)), a [`MessageRow`](crate::mail::MessageRow) or a
+/// ([`DeliveredMessage`](crate::mail::DeliveredMessage)), a [`MessageRow`](crate::mail::MessageRow) or a
 /// [`DeadLetterRow`](crate::mail::DeadLetterRow), because new fields in those public structs would break programs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Marks {
