@@ -5,11 +5,15 @@ use pando_tests::commands::{TREE, one_node, pando, spec_file};
 use pando_tests::wait::wait_until;
 use serde_json::{Value, json};
 
+/// A node that runs as root would warn of confined children.
+fn unconfined_tree() -> String {
+    format!("confine = false\n{TREE}")
+}
+
 /// [`TREE`], after the crash of `once`, whole again.
 async fn with_tree() -> Cluster {
     let cluster = one_node().await;
-    // A node that runs as root would warn of confined children.
-    spec_file(&cluster, "t.toml", &format!("confine = false\n{TREE}"));
+    spec_file(&cluster, "t.toml", &unconfined_tree());
     pando(&cluster, "apply t.toml").with_code(0);
     wait_until(
         "the crash",
@@ -157,7 +161,7 @@ async fn json_streams_have_one_object_per_line_and_a_diff_names_its_keys() {
     has_fields(line, "node incarnation at stream line path continues");
     assert_eq!((&line["node"], &line["stream"]), (&json!("n1"), &json!("stderr")));
 
-    spec_file(&cluster, "t.toml", &TREE.replace("hello", "good day"));
+    spec_file(&cluster, "t.toml", &unconfined_tree().replace("hello", "good day"));
     let difference = pando(&cluster, "diff t.toml --output json").with_code(0).json();
     assert_eq!(
         difference,
