@@ -160,6 +160,22 @@ async fn a_repeated_task_gets_its_whole_input_again() {
 }
 
 #[tokio::test]
+async fn a_repeated_task_gets_the_files_of_its_first_attempt() {
+    let mut cluster = start(1, 2).await;
+    let folder = cluster.folder().to_owned();
+    fs::write(folder.join("step"), "first\n").unwrap();
+    let script = "cat step; cd $0; test -e node && exit; echo $PANDO_NODE > part; mv part node; sleep infinity";
+    let mut command = cluster.cli_command(&["run", "-n", "--retry", "--file", "step", "--", "sh", "-c", script]);
+    let client = command.arg(&folder).stdout(Stdio::piped()).spawn().unwrap();
+    let node = || fs::read_to_string(folder.join("node"));
+    let node = wait_until_blocking("the first run", SOON, node, Result::is_ok).unwrap();
+    fs::write(folder.join("step"), "edited\n").unwrap();
+    cluster.node(node.trim()).kill();
+    let ran = Ran::of(&client.wait_with_output().unwrap()).with_code(0);
+    assert!(ran.stdout.ends_with("first\n"), "{ran:#?}");
+}
+
+#[tokio::test]
 async fn a_task_whose_standard_error_cannot_be_written_does_not_count_as_a_success() {
     let cluster = start(1, 1).await;
     let full = File::options().write(true).open("/dev/full").unwrap();

@@ -14,7 +14,7 @@ use anyhow::anyhow;
 use clap::Args;
 use pando_protocol::ids::TreeName;
 use pando_protocol::on_demand::ABANDON_AFTER;
-use pando_spec_file::{SpecSources, read_task};
+use pando_spec_file::{SpecSources, read_task, rename_task};
 use ring::rand::{SystemRandom, generate};
 
 use self::ending::{CUT_SHORT, TaskEnding};
@@ -49,23 +49,19 @@ pub struct RunCommand {
 impl RunCommand {
     /// Runs the task, and ends this program with its exit code.
     pub async fn run(self, target: &Target) -> Result<(), Failure> {
+        let name = new_name("run")?;
         let time = self.abandon_after.unwrap_or(ABANDON_AFTER);
-        let sources = self.new_tree(time)?;
+        let sources = self
+            .process
+            .keys()
+            .and_then(|keys| read_task(&name, keys, time, Some("".as_ref())));
+        let sources = sources.map_err(|why| Failure::usage(anyhow!(why)))?;
         let code = with(target, async |connection| {
             self.attempts(connection, sources, time).await
         })
         .await?;
         // A return would wait for a thread that may still be writing to a full pipe.
         std::process::exit(code.into())
-    }
-
-    /// The spec of one attempt. Each attempt has a tree with a name of its own.
-    fn new_tree(&self, abandon_after: Duration) -> Result<SpecSources, Failure> {
-        let name = new_name("run")?;
-        self.process
-            .keys()
-            .and_then(|keys| read_task(&name, keys, abandon_after, Some("".as_ref())))
-            .map_err(|why| Failure::usage(anyhow!(why)))
     }
 
     async fn attempts(&self, connection: &Connection, mut sources: SpecSources, time: Duration) -> Result<u8, Failure> {
@@ -105,7 +101,7 @@ impl RunCommand {
                 return Ok(CUT_SHORT);
             }
             stderr::eprint_message(format_args!("pando: running the task again (retry {repeat} of {most})"));
-            sources = self.new_tree(time)?;
+            rename_task(&mut sources.spec, new_name("run")?);
             connection.send_files(&sources).await?;
         }
     }

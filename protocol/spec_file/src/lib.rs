@@ -56,7 +56,7 @@ pub use mistake::Mistake;
 pub use packing::LocalPackage;
 pub use scan::Exclusion;
 pub use schema::json_schemas;
-pub use task::{read_task, task_path};
+pub use task::{read_task, rename_task, task_path};
 pub use warnings::warnings;
 pub use writing::{ChangedValue, changed_values, to_json, to_toml};
 

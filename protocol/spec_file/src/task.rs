@@ -1,5 +1,6 @@
 //! Builds the spec for a task, which is a process that runs once. The task gets a tree with this one child.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::{Mistake, ReadOptions, SpecSources, read_text};
 use pando_protocol::ids::{Path, TreeName};
 use pando_protocol::on_demand::OnDemand;
-use pando_protocol::spec::Work;
+use pando_protocol::spec::{TreeSpec, Work};
 
 const CHILD: &str = "task";
 /// The spec keys that a task must not have. With them, it would not be a single run of a single process.
@@ -66,6 +67,20 @@ pub fn read_task(
         }
     }
     Ok(sources)
+}
+
+/// Gives the tree of a task another name, so that the same task can run again.
+pub fn rename_task(spec: &mut TreeSpec, name: TreeName) {
+    fn move_to<Policy>(name: &TreeName, policies: &mut BTreeMap<Path, Policy>) {
+        let moved = |path: Path| path.parent().map_or_else(|| Path::root(name), |_| task_path(name));
+        *policies = std::mem::take(policies)
+            .into_iter()
+            .map(|(path, policy)| (moved(path), policy))
+            .collect();
+    }
+    move_to(&name, &mut spec.policies.when_spent);
+    move_to(&name, &mut spec.policies.recover);
+    spec.name = name;
 }
 
 fn sentence(Mistake { what, expected, .. }: &Mistake) -> String {
