@@ -81,6 +81,7 @@ async fn start_stack() -> Cluster {
     })
     .await;
     // PostgreSQL and Python use the absolute paths of their folders.
+    fs::set_permissions(cluster.root(), Permissions::from_mode(0o711)).unwrap();
     for folder in ["", "n1", "n2", "n3"] {
         fs::set_permissions(cluster.folder().join(folder), Permissions::from_mode(0o711)).unwrap();
     }
