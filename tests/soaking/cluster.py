@@ -39,7 +39,8 @@ class SoakCluster(DevCluster):
         # Placement avoids a node that was lost, until it is undrained.
         for node in NODES:
             self.terminal.until(f"pando node undrain {node}")
-        self.terminal.run("pando rebalance")
+        # A worker that a poison message crashes before its turn restarts on its old node.
+        self.terminal.until("pando rebalance")
 
     def wait_until_whole(self, without: str | None = None) -> None:
         """Waits until all other nodes are up, and all children run on those."""

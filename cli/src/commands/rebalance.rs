@@ -51,8 +51,8 @@ impl RebalanceCommand {
                 return Ok(());
             };
             Err(Failure::failed(anyhow!(
-                "{} failed: {path} stays on {from}, because {to} could not take it or get its files: see `pando \
-                 explain {path}`",
+                "{} failed: {path} stays on {from}, because {to} could not take it or get its files, or because it has \
+                 restarted meanwhile: see `pando explain {path}`, and run this command again",
                 human::count(outcome.failed.len() as u64, "move")
             )))
         })
