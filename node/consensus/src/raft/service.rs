@@ -248,7 +248,8 @@ impl Service {
             }
             Request::PreVote(ballot) => {
                 self.check(peer, ballot.vote.leader.node, to)?;
-                if self.election.is_under_way() {
+                let last_term = ballot.last.map_or(0, |last| last.leader.term);
+                if self.election.refuses_pre_vote(last_term) {
                     return Err(refused("an election is under way".to_owned()));
                 }
                 let response = self.raft.pre_vote(ballot.into()).await.map_err(io::Error::other)?;

@@ -44,6 +44,8 @@ pub struct Election(watch::Sender<ElectionState>);
 #[derive(Debug, Clone, Copy, Default)]
 struct ElectionState {
     is_writing: bool,
+    /// The term of the vote that this voter has written.
+    term: u64,
     /// The time until which the election counts as under way. If writing this voter's vote took 1 s, this is 1 s after
     /// the write ended, so that the other voters have time to write theirs.
     under_way_until: Option<Instant>,
@@ -52,11 +54,18 @@ struct ElectionState {
 }
 
 impl Election {
-    /// Whether this voter is writing a vote to disk, or has just written one. It then refuses pre-votes and does not
-    /// campaign, so that the running election can finish.
-    pub(super) fn is_under_way(&self) -> bool {
+    /// Whether this voter is writing a vote to disk, or has just written one. It then does not campaign, so that the
+    /// running election can finish.
+    fn is_under_way(&self) -> bool {
         let state = *self.0.borrow();
         state.is_writing || state.under_way_until.is_some_and(|end| Instant::now() < end)
+    }
+
+    /// Whether a pre-vote could interrupt the running election. `last_term` is that of the candidate's last entry. An
+    /// entry of the election's term proves that a leader was elected, which this voter may have missed if its disk hung.
+    pub(super) fn refuses_pre_vote(&self, last_term: u64) -> bool {
+        let state = *self.0.borrow();
+        self.is_under_way() && (state.is_writing || last_term < state.term)
     }
 
     /// Whether this voter may begin a campaign.
@@ -151,6 +160,7 @@ impl RaftLogStorage<Types> for VotingLog {
             let paused_until = Some(end + pause);
             election.0.send_replace(ElectionState {
                 is_writing: false,
+                term: vote.leader_id.term,
                 under_way_until,
                 paused_until,
             });
@@ -256,6 +266,16 @@ mod tests {
             assert_eq!(save_slowly(&mut log, vote).await, FSYNC);
             assert_eq!(log.log.read_vote().await.unwrap(), Some(vote));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_slow_vote_only_a_candidate_that_has_seen_that_election_end_gets_a_pre_vote() {
+        let (_folder, mut log) = open();
+        save_slowly(&mut log, Vote::new(5, 2)).await;
+        let refusals = [4, 5, 6].map(|last_term| log.election.refuses_pre_vote(last_term));
+        assert_eq!(refusals, [true, false, false]);
+        tokio::time::sleep(FSYNC).await;
+        assert!(!log.election.refuses_pre_vote(4));
     }
 
     #[tokio::test(start_paused = true)]
