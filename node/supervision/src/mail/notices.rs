@@ -5,6 +5,8 @@
 //! That is usually in the same command. So a full or missing target needs no timer, and holds up nothing.
 //! Only if the whole cluster is overfull does the target look again after a time.
 
+use std::fmt::{Display, Write};
+
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{Payload, Shown};
 
@@ -18,6 +20,8 @@ use crate::state::flows::{Flow, FlowEnd};
 const QUOTED_PAYLOAD: usize = 64 << 10;
 /// Writing this many bytes of a notice counts as one unit of a command's work.
 const BYTES_A_UNIT: usize = 128;
+/// The notice of a flow usually fits into this many bytes.
+const USUAL_BYTES: usize = 256;
 
 impl Mail<'_> {
     /// Enqueues the notices that wait for `target`, while it has room. Returns `true` if it stopped early because one
@@ -124,61 +128,82 @@ fn notice(mailbox: &Path, number: u64, letter: &DeadLetter) -> Payload {
         None => (None, None),
     };
     let headers = content.label().headers.iter();
-    let headers = object(headers.map(|(name, value)| (name.as_str(), quoted(value))));
+    let headers = object(headers.map(|(name, value)| (name.as_str(), Value::Text(value))));
+    let id = content.shown_id(number);
     let fields = [
-        ("mailbox", quoted(mailbox.as_str())),
-        ("id", quoted(&content.shown_id(number))),
+        ("mailbox", Value::Text(mailbox.as_str())),
+        ("id", Value::Text(&id)),
         ("key", optional(content.label().key.as_deref())),
-        ("life", record.life.to_string()),
-        ("cause", quoted(letter.kind.as_str())),
-        ("why", quoted(&letter.why)),
-        ("attempts", record.ended_attempts().to_string()),
+        ("life", Value::Json(&record.life)),
+        ("cause", Value::Text(letter.kind.as_str())),
+        ("why", Value::Text(&letter.why)),
+        ("attempts", Value::Json(&record.ended_attempts())),
         ("last_error", optional(record.last_error())),
-        ("died", letter.wall.to_string()),
-        ("headers", headers),
+        ("died", Value::Json(&letter.wall)),
+        ("headers", Value::Json(&headers)),
         ("payload", optional(text)),
         ("payload_base64", optional(base64)),
     ];
-    object(fields.into_iter()).into_bytes().into()
+    object(fields).into_bytes().into()
 }
 
 /// The JSON of the notice about one end of a flow.
 fn flow_notice(flow: &Flow, end: FlowEnd) -> Payload {
     let fields = [
-        ("mailbox", quoted(flow.origin.as_str())),
-        ("id", quoted(&flow.id)),
+        ("mailbox", Value::Text(flow.origin.as_str())),
+        ("id", Value::Text(&flow.id)),
         ("key", optional(flow.key.as_deref())),
         ("tenant", optional(flow.tenant.as_deref())),
-        ("done", end.counts.done.to_string()),
-        ("dead", end.counts.dead.to_string()),
-        ("removed", end.counts.removed.to_string()),
-        ("cancelled", end.is_cancelled.to_string()),
-        ("life", end.life.to_string()),
-        ("began", flow.began.to_string()),
-        ("ended", end.wall.to_string()),
+        ("done", Value::Json(&end.counts.done)),
+        ("dead", Value::Json(&end.counts.dead)),
+        ("removed", Value::Json(&end.counts.removed)),
+        ("cancelled", Value::Json(&end.is_cancelled)),
+        ("life", Value::Json(&end.life)),
+        ("began", Value::Json(&flow.began)),
+        ("ended", Value::Json(&end.wall)),
     ];
-    object(fields.into_iter()).into_bytes().into()
+    object(fields).into_bytes().into()
 }
 
-fn optional(text: Option<&str>) -> String {
-    text.map_or_else(|| "null".into(), quoted)
+/// The value of a field.
+enum Value<'v> {
+    Text(&'v str),
+    /// Something that is displayed as valid JSON, such as a number.
+    Json(&'v dyn Display),
 }
 
-fn object<'n>(fields: impl Iterator<Item = (&'n str, String)>) -> String {
-    let fields: Vec<_> = fields.map(|(name, json)| format!("{}:{json}", quoted(name))).collect();
-    format!("{{{}}}", fields.join(","))
+fn optional(text: Option<&str>) -> Value<'_> {
+    text.map_or(Value::Json(&"null"), Value::Text)
 }
 
-fn quoted(text: &str) -> String {
-    let mut json = String::from('"');
+fn object<'f>(fields: impl IntoIterator<Item = (&'f str, Value<'f>)>) -> String {
+    let mut json = String::with_capacity(USUAL_BYTES);
+    json.push('{');
+    for (name, value) in fields {
+        if json.len() > 1 {
+            json.push(',');
+        }
+        quote(name, &mut json);
+        json.push(':');
+        match value {
+            Value::Text(text) => quote(text, &mut json),
+            Value::Json(value) => _ = write!(json, "{value}"),
+        }
+    }
+    json.push('}');
+    json.shrink_to_fit();
+    json
+}
+
+fn quote(text: &str, json: &mut String) {
+    json.push('"');
     for character in text.chars() {
         match character {
             '"' | '\\' => json.extend(['\\', character]),
             // Some readers end a line at the last three.
-            '\0'..='\u{1f}' | '\u{85}' | '\u{2028}' | '\u{2029}' => json += &format!("\\u{:04x}", u32::from(character)),
+            '\0'..='\u{1f}' | '\u{85}' | '\u{2028}' | '\u{2029}' => _ = write!(json, "\\u{:04x}", u32::from(character)),
             _ => json.push(character),
         }
     }
     json.push('"');
-    json
 }
