@@ -58,7 +58,11 @@ fn kind_of_secret(path: &Path) -> Option<&'static str> {
     if ends_with_any(COMPRESSED_BACKUPS) || backup::file::has_magic(start.as_slice()).unwrap_or_default() {
         return Some("a backup of a cluster");
     }
-    let text = String::from_utf8_lossy(&start);
+    // Each secret is ASCII. Decoding the other bytes of binary files would take longer than hashing them.
+    for byte in &mut start {
+        *byte = if byte.is_ascii() { *byte } else { b'?' };
+    }
+    let text = String::from_utf8(start).ok()?;
     if text.contains("PANDO_NODE_") && text.contains("PRIVATE KEY-----") {
         return Some("the key of a node");
     }

@@ -192,8 +192,9 @@ pub fn new_secret() -> std::io::Result<String> {
 
 /// Whether a text holds something that looks like the secret of a token.
 pub fn holds_secret(text: &str) -> bool {
-    let mut rests = text.split(SECRET_PREFIX).skip(1);
-    rests.any(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() == 2 * SECRET_BYTES)
+    let is_secret = |rest: &str| rest.bytes().take_while(u8::is_ascii_hexdigit).count() == 2 * SECRET_BYTES;
+    // `contains` is much faster than `split`, and few texts have the prefix.
+    text.contains(SECRET_PREFIX) && text.split(SECRET_PREFIX).skip(1).any(is_secret)
 }
 
 /// Why a request about a token, or with a token, was refused.
