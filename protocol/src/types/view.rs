@@ -45,7 +45,7 @@ pub enum State {
     Stopped,
     /// The member has ended, and will not be restarted.
     Finished,
-    /// The member has exhausted its restart budget, and waits for an operator.
+    /// The member has exhausted its restart budget. It waits for the next try of its tree, or for an operator.
     Failed,
     /// The child may still run on a silent node, and its `on_disconnect` forbids a replacement for now.
     Unreachable,
@@ -57,7 +57,7 @@ pub enum State {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "json", derive(utoipa::ToSchema))]
 pub enum Verdict {
-    /// The tree or child has failed and waits for an operator.
+    /// The tree or child has exhausted its restart budget.
     Failed,
     /// The member was stopped on purpose, or has finished.
     Stopped,
