@@ -6,9 +6,12 @@ use pando_client::frames::FrameBuffer;
 use pando_client::page::PageRequest;
 use pando_node_host::transport::cluster_id_check::Handshake;
 use pando_protocol::codec::{FRAME_LIMIT, LENGTH_BYTES, decode, encode};
-use pando_protocol::message::{Answer, Call, Change, Found, Item, Query};
+use pando_protocol::left_data::LeftKind;
+use pando_protocol::message::{Answer, Call, Change, Found, Item, MailChanged, Query};
 use pando_protocol::session::{LeaderMessage, Obituary, RunnerMessage};
 use pando_protocol::spec::TreeSpec;
+use pando_protocol::token::TokenPass;
+use pando_supervision::mail::Content;
 use pando_supervision::parts::Part;
 use pando_supervision::{Batch, Outcome};
 use serde::Serialize;
@@ -59,6 +62,16 @@ pub const PARSERS: &[Parser] = &[
     body::<LeaderMessage>("RevokedNodes"),
     body::<Change>("SetStates"),
     body::<(Query, Found)>("Problems"),
+    body::<Change>("FlowSends"),
+    body::<Part>("FlowParts"),
+    body::<Content>("ContentInFlow"),
+    body::<Content>("ContentFromUpstream"),
+    body::<MailChanged>("PartlyRedriven"),
+    body::<LeftKind>("LeftKind"),
+    body::<LeftKind>("PreviewedLeftKinds"),
+    body::<TokenPass>("TokenPass"),
+    body::<PeerCall>("PeerFolder"),
+    body::<PeerCall>("PeerSecrets"),
 ];
 
 const fn body<T: Serialize + DeserializeOwned + PartialEq>(name: &'static str) -> Parser {

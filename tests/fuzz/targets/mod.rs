@@ -14,6 +14,7 @@ mod handover;
 mod hosts;
 mod image;
 mod installed;
+mod listing;
 mod manifest;
 mod marker;
 mod notify;
@@ -27,6 +28,7 @@ mod setup;
 mod spec;
 mod states;
 mod storage;
+mod texts;
 mod variables;
 mod worker;
 
@@ -36,7 +38,7 @@ use pando_protocol::codec::{FRAME_LIMIT, MEMORY_FACTOR};
 
 use super::{peak_while, peer, raft, runner, storage as files};
 
-pub const TARGETS: [Target; 24] = [
+pub const TARGETS: [Target; 26] = [
     Target {
         name: "codec",
         parsers: codec::PARSERS,
@@ -155,6 +157,16 @@ pub const TARGETS: [Target; 24] = [
     Target {
         name: "hosts",
         parsers: hosts::PARSERS,
+        most_bytes: MOST_BYTES,
+    },
+    Target {
+        name: "listing",
+        parsers: listing::PARSERS,
+        most_bytes: MOST_FOR_UNPACKING,
+    },
+    Target {
+        name: "texts",
+        parsers: texts::PARSERS,
         most_bytes: MOST_BYTES,
     },
 ];

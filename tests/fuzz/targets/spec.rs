@@ -14,7 +14,7 @@ pub const PARSERS: &[Parser] = &[
     Parser {
         name: "toml",
         read: |bytes| spec("spec.toml", bytes),
-        seeds: specs,
+        seeds: |project, format| [specs(project, format), vec![RARE_KEYS.into()]].concat(),
     },
     Parser {
         name: "json",
@@ -27,6 +27,25 @@ pub const PARSERS: &[Parser] = &[
         seeds: |project, _| specs(project, "json"),
     },
 ];
+
+/// The keys that no whole spec of the manual has.
+const RARE_KEYS: &str = r#"name = "t"
+edition = "4"
+
+[[children]]
+id = "a"
+command = ["app"]
+confine = "if_possible"
+scratch = ["./tmp/", ".next/cache"]
+mailbox = { hold_failed_keys = true }
+
+[[children]]
+id = "b"
+command = ["app"]
+scratch = "."
+port = 18200
+share_ports = true
+"#;
 
 /// A node accepts each spec that the reader accepts. A refusal names places that the file has.
 fn spec(file_name: &str, bytes: &[u8]) -> bool {

@@ -24,7 +24,7 @@ pub const PARSERS: &[Parser] = &[
     },
 ];
 
-const FROM_WORKER: [&str; 12] = [
+const FROM_WORKER: [&str; 13] = [
     r#"{"type":"ready","starts":true,"prefetch":16,"concurrency":2,"cancels":true,"timeouts":true}"#,
     r#"{"type":"started","id":"m1"}"#,
     "\u{feff}{\"type\":\"progress\",\"id\":\"m1\"}\r",
@@ -36,11 +36,13 @@ const FROM_WORKER: [&str; 12] = [
     r#"{"type":"done","id":"m1","delete_state":true,"send":[{"to":"t/m","id":"a","headers":{"k":"v"}}]}"#,
     r#"{"type":"done","id":"m1","send":[{"to":"/t/m","tenant":"c","then":"/t/n","flow":true,"outside_flow":true}]}"#,
     r#"{"type":"failed","id":"m1","error":"busy","retry_after_ms":30000}"#,
+    "{\"type\":\"failed\",\"id\":\"m1\",\"error\":\"a raw\ttab \\ud800\\ud800\"}",
     r#"{"type":"returned","ids":["m1"],"reply":null}"#,
 ];
-const TO_WORKER: [&str; 6] = [
+const TO_WORKER: [&str; 7] = [
     r#"{"type":"message","id":"m1","attempt":1,"life":1,"payload":"order 7","headers":{"k":"v"}}"#,
     r#"{"type":"message","id":"m1","attempt":2,"life":1,"payload_base64":"//4=","redelivered":true,"asked":true}"#,
+    r#"{"type":"message","id":"m1","attempt":1,"life":1,"payload":"x","key":"k","tenant":"acme"}"#,
     r#"{"type":"stop"}"#,
     r#"{"type":"cancel","id":"m1"}"#,
     r#"{"type":"withdraw","id":"m1"}"#,

@@ -7,16 +7,21 @@
 //! A new owner changes that time too. So if a child has another user than its node, its first update reads all its files.
 
 use std::collections::HashMap;
+use std::fmt::Write;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use pando_node_guard::ownership::is_folder;
 use pando_protocol::files::Checksum;
 use rustix::fs::Stat;
 
 use super::content::{Hex, Kind, Sent};
 use super::ledger::{items, word_and_path};
-use super::writer::{FolderWriter, is_folder};
+use super::writer::FolderWriter;
+
+/// A fingerprint with a proof usually fits into this many bytes.
+const USUAL_BYTES: usize = 128;
 
 /// The fingerprint that each entry of a package had when it was installed.
 pub(super) struct Fingerprints(HashMap<PathBuf, String>);
@@ -34,7 +39,7 @@ impl Fingerprints {
     /// change could get the same time. Neither does one on another file system, whose times may be coarser.
     pub fn encode(all: &[Sighting<'_>], clock: Option<&Stat>) -> Vec<u8> {
         let changed = |file: &Stat| (file.st_ctime, file.st_ctime_nsec);
-        let mut list = Vec::new();
+        let mut list = Vec::with_capacity(all.len() * 2 * USUAL_BYTES);
         for (path, found, content) in all {
             let is_older = clock.is_some_and(|clock| found.st_dev == clock.st_dev && changed(found) < changed(clock));
             let word = fingerprint(found, is_older.then_some(*content));
@@ -76,16 +81,23 @@ impl Fingerprints {
     }
 }
 
+/// The paths in a list of fingerprints, each with the length that its file had. The fuzz target uses this.
+pub fn fingerprinted_lengths(list: &[u8]) -> HashMap<PathBuf, Option<u64>> {
+    let all = Fingerprints::read(Some(list));
+    all.0.keys().map(|path| (path.clone(), all.length(path))).collect()
+}
+
 fn fingerprint(found: &Stat, content: Option<Checksum>) -> String {
     if is_folder(found) {
         return found.st_ino.to_string();
     }
-    let proof = |content| format!(",{}.{},{}", found.st_ctime, found.st_ctime_nsec, Hex(content));
-    let proof = content.map(proof).unwrap_or_default();
-    format!(
-        "{}{proof}:{}:{}.{}",
-        found.st_ino, found.st_size, found.st_mtime, found.st_mtime_nsec
-    )
+    let mut word = String::with_capacity(USUAL_BYTES);
+    _ = write!(word, "{}", found.st_ino);
+    if let Some(content) = content {
+        _ = write!(word, ",{}.{},{}", found.st_ctime, found.st_ctime_nsec, Hex(content));
+    }
+    _ = write!(word, ":{}:{}.{}", found.st_size, found.st_mtime, found.st_mtime_nsec);
+    word
 }
 
 /// It is empty for a folder.

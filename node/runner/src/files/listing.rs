@@ -54,6 +54,28 @@ pub(super) fn list(data: &Path, mut pieces: &[Checksum]) -> io::Result<Option<Ve
     Ok(None)
 }
 
+/// The path, the type, the mode and the content of an entry. For a link, the content is its target.
+pub type ListedEntry = (PathBuf, EntryType, u32, Vec<u8>);
+
+/// Lists a package and reads all its files. The fuzz target compares the result with that of the `tar` crate.
+pub fn listed_entries(data: &Path, pieces: &[Checksum]) -> io::Result<Option<Vec<ListedEntry>>> {
+    let read = |(path, sent): (PathBuf, Sent)| -> io::Result<ListedEntry> {
+        let mut content = Vec::new();
+        let kind = match &sent.from {
+            Source::Folder => EntryType::Directory,
+            Source::Link(target) => {
+                content.extend_from_slice(target.as_os_str().as_encoded_bytes());
+                EntryType::Symlink
+            }
+            Source::Packed(file) => file.copy_to(&mut content).map(|()| EntryType::Regular)?,
+            Source::File(_) => unreachable!("a listed file lies in the pieces"),
+        };
+        Ok((path, kind, sent.mode, content))
+    };
+    let listed = list(data, pieces)?;
+    listed.map(|all| all.into_iter().map(read).collect()).transpose()
+}
+
 /// Whether each entry comes once, in order, and after its folder.
 fn is_tree(all: &[(PathBuf, Sent)]) -> bool {
     let mut previous = (Path::new(""), Kind::Folder);
@@ -150,7 +172,10 @@ impl Stretch {
     fn load(stored: &FileFolder, first: Checksum) -> Option<Self> {
         let bytes = fs::read(stored.path_of(first)).ok()?;
         let (body, crc) = bytes.split_last_chunk()?;
-        (crc32c(body) == u32::from_le_bytes(*crc)).then(|| codec::decode::<_, MAX_STRETCH>(body).ok())?
+        let is_whole = crc32c(body) == u32::from_le_bytes(*crc);
+        let stretch: Self = is_whole.then(|| codec::decode::<_, MAX_STRETCH>(body).ok())??;
+        let is_plain = stretch.entries.iter().all(|(name, _)| is_below(name.as_ref()));
+        (is_plain && !stretch.pieces.is_empty()).then_some(stretch)
     }
 
     fn save(&self, stored: &FileFolder, first: Checksum) -> io::Result<()> {
