@@ -14,7 +14,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use pando_protocol::spec::HomePlace;
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, chownat, fchmod, fchown, fstat, mkdirat, openat};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, chownat, fchmod, fchown, fstat, mkdirat, openat, statat};
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
 
@@ -168,6 +168,11 @@ fn give_content(folder: &OwnedFd, uid: Uid, gid: Gid, depth_left: u32) -> io::Re
         if [c".", c".."].contains(&entry.file_name()) {
             continue;
         }
+        // Most files have their owner already, and one call can tell that.
+        let is_given = |found: Stat| found.st_uid == uid.as_raw() && !is_folder(&found);
+        if statat(folder, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW).is_ok_and(is_given) {
+            continue;
+        }
         let pinned = match openat(
             folder,
             entry.file_name(),
@@ -178,9 +183,8 @@ fn give_content(folder: &OwnedFd, uid: Uid, gid: Gid, depth_left: u32) -> io::Re
             pinned => pinned?,
         };
         let found = fstat(&pinned)?;
-        let is_folder = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
         // Skip mount points and files with several hard links, because they may belong to another user.
-        let is_shared = if is_folder {
+        let is_shared = if is_folder(&found) {
             found.st_dev != device
         } else {
             found.st_nlink != 1
@@ -197,11 +201,16 @@ fn give_content(folder: &OwnedFd, uid: Uid, gid: Gid, depth_left: u32) -> io::Re
                 AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW,
             )?;
         }
-        if is_folder && depth_left > 0 {
+        if is_folder(&found) && depth_left > 0 {
             give_content(&openat(&pinned, c".", FOLDER, Mode::empty())?, uid, gid, depth_left - 1)?;
         }
     }
     Ok(())
+}
+
+/// Whether an entry is a folder.
+pub fn is_folder(found: &Stat) -> bool {
+    FileType::from_raw_mode(found.st_mode) == FileType::Directory
 }
 
 pub(crate) const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);

@@ -1,12 +1,14 @@
 //! Finds the paths of a spec that cannot be written, before anything is changed. All functions block.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::path::{Path, PathBuf};
 
+use pando_node_guard::ownership::is_folder;
 use pando_protocol::files::ChildFile;
 
 use super::release::Release;
-use super::writer::{BYTECODE, FolderWriter, MAX_DEPTH, is_folder};
+use super::writer::{BYTECODE, FolderWriter, MAX_DEPTH};
 
 /// The paths that an update writes.
 pub(super) struct PlannedPaths<'p> {
@@ -28,19 +30,18 @@ impl<'p> PlannedPaths<'p> {
     /// Fails if the entries of the spec contradict each other.
     pub fn new(release: Option<&'p Release>, files: &'p [ChildFile]) -> Result<Self, String> {
         let small = files.iter().map(|file| (Path::new(&file.to), false));
-        let mut by_path = HashMap::new();
-        let mut in_order = Vec::new();
-        for (path, is_folder) in release.into_iter().flat_map(Release::paths).chain(small) {
+        let all = release.into_iter().flat_map(Release::paths).chain(small);
+        let count = release.map_or(0, |release| release.paths().len()) + files.len();
+        let mut by_path = HashMap::with_capacity(count);
+        let mut in_order = Vec::with_capacity(count);
+        for (path, is_folder) in all {
             let own = (path, if is_folder { Planned::Folder } else { Planned::File });
             let above = path.ancestors().skip(1).map(|folder| (folder, Planned::Above));
             for (path, planned) in [own].into_iter().chain(above) {
-                match by_path.get(path) {
-                    None => {
-                        by_path.insert(path, planned);
-                        in_order.push((path, planned));
-                    }
-                    Some(known) if (*known == Planned::File) == (planned == Planned::File) => break,
-                    Some(_) => {
+                match by_path.entry(path) {
+                    Entry::Vacant(new) => in_order.push((path, *new.insert(planned))),
+                    Entry::Occupied(known) if (*known.get() == Planned::File) == (planned == Planned::File) => break,
+                    Entry::Occupied(_) => {
                         return Err(format!(
                             "cannot make {path:?} both a folder and a file or link: give an entry of files another `to`"
                         ));

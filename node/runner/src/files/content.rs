@@ -74,15 +74,14 @@ impl Sent {
     }
 }
 
-/// Shows a checksum in two steps instead of 32, for the lists that have one for each file.
+/// Shows a checksum in one step instead of 32, for the lists that have one for each file.
 pub(super) struct Hex(pub Checksum);
 
 impl fmt::Display for Hex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (halves, _) = self.0.0.as_chunks();
-        halves
-            .iter()
-            .try_for_each(|half| write!(f, "{:032x}", u128::from_be_bytes(*half)))
+        let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
+        let digits = self.0.0.map(|byte| [digit(byte >> 4), digit(byte & 15)]);
+        f.write_str(str::from_utf8(digits.as_flattened()).map_err(|_| fmt::Error)?)
     }
 }
 

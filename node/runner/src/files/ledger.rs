@@ -23,14 +23,14 @@ const MAX_LIST: u64 = 256 << 20;
 /// The most conflicts that are named for one child.
 const NAMED_CONFLICTS: usize = 10;
 
-#[derive(Default)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Ledger {
     /// The heading of `.pando-packages` that the entries cover. Another one there comes from a build without a ledger.
     pub heading: Vec<u8>,
     pub entries: BTreeMap<PathBuf, Entry>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Entry {
     pub origin: Origin,
     pub base: Base,
@@ -116,14 +116,6 @@ impl Ledger {
         self.entries.get(path).is_some_and(|entry| entry.claim != Claim::None)
     }
 
-    /// Whether a package has put just this at the path, and nothing else is noted about it.
-    pub fn has_installed(&self, path: &Path, sent: &Sent) -> bool {
-        self.entries.get(path).is_some_and(|entry| {
-            let is_as_sent = entry.base == Base::Content(sent.checksum) && entry.mode == Some(sent.mode);
-            is_as_sent && entry.origin == Origin::Package && entry.next.is_none() && entry.claim == Claim::None
-        })
-    }
-
     pub fn has_stayed(&self, path: &Path) -> bool {
         self.entries.get(path).is_some_and(|entry| entry.has_stayed)
     }
@@ -166,6 +158,12 @@ impl Entry {
             has_stayed: false,
             claim: Claim::None,
         }
+    }
+
+    /// Whether a package has put just this at the path, and nothing else is noted about it.
+    pub fn has_installed(&self, sent: &Sent) -> bool {
+        let is_as_sent = self.base == Base::Content(sent.checksum) && self.mode == Some(sent.mode);
+        is_as_sent && self.origin == Origin::Package && self.next.is_none() && self.claim == Claim::None
     }
 
     pub fn lacks_base_from_package(&self) -> bool {

@@ -88,7 +88,7 @@ impl Release {
     }
 
     /// Each path, and whether it is a folder. A folder comes before its content.
-    pub fn paths(&self) -> impl Iterator<Item = (&Path, bool)> {
+    pub fn paths(&self) -> impl ExactSizeIterator<Item = (&Path, bool)> {
         self.entries
             .iter()
             .map(|(path, sent)| (path.as_path(), sent.kind() == Kind::Folder))
@@ -109,6 +109,9 @@ impl Release {
         let covered = BTreeSet::from_iter(spec.files.iter().map(|file| Path::new(&file.to)));
         let fingerprints = lists.fingerprints();
         let mut survey = Survey::default();
+        survey.settled.reserve(self.entries.len());
+        // The ledger has the same order, so one pass finds all its entries.
+        let mut noted = update.ledger.entries.iter().peekable();
         for (path, sent) in self
             .entries
             .iter()
@@ -121,8 +124,10 @@ impl Release {
             }
             // A journal shares the fate of its database, and bytecode that of the files beside it.
             let stands_alone = journals::without_suffix(path).is_none() && !path.iter().any(|part| part == BYTECODE);
+            while noted.next_if(|(known, _)| *known < path).is_some() {}
             if stands_alone
-                && update.ledger.has_installed(path, &sent)
+                && let Some((_, entry)) = noted.next_if(|(known, _)| *known == path)
+                && entry.has_installed(&sent)
                 && let Some(found) = update.child.stat(path)
                 && fingerprints.prove(path, &found, &sent)
             {

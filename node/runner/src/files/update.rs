@@ -32,7 +32,7 @@ pub(super) struct FolderUpdate<'f> {
     pub ledger: Ledger,
     place: LedgerPlace,
     /// The ledger that is stored in that place.
-    saved: Option<Vec<u8>>,
+    saved: Option<Ledger>,
 }
 
 impl<'f> FolderUpdate<'f> {
@@ -45,7 +45,7 @@ impl<'f> FolderUpdate<'f> {
         };
         let ledger = file.map(Ledger::read).unwrap_or_default();
         let is_saved = found == place || ledger.entries.is_empty();
-        let saved = is_saved.then(|| ledger.encode());
+        let saved = is_saved.then(|| ledger.clone());
         Self {
             folder,
             child,
@@ -57,19 +57,18 @@ impl<'f> FolderUpdate<'f> {
 
     /// Stores the ledger if it has changed.
     pub fn save(&mut self) -> io::Result<()> {
-        let bytes = self.ledger.encode();
-        if self.saved.as_ref() == Some(&bytes) {
+        if self.saved.as_ref() == Some(&self.ledger) {
             return Ok(());
         }
         match self.place {
             LedgerPlace::Folder => {
-                self.child.save(LEDGER, &bytes)?;
+                self.child.save(LEDGER, &self.ledger.encode())?;
                 self.folder.lists.write_ledger(&[])?;
             }
-            LedgerPlace::Node => self.folder.lists.write_ledger(&bytes)?,
+            LedgerPlace::Node => self.folder.lists.write_ledger(&self.ledger.encode())?,
             LedgerPlace::Nowhere => {}
         }
-        self.saved = Some(bytes);
+        self.saved = Some(self.ledger.clone());
         Ok(())
     }
 

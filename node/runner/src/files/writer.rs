@@ -35,6 +35,8 @@ pub(super) struct FolderWriter {
     root: File,
     /// The folders on the way to the one that was opened last, with their names. Most entries are near the previous one.
     last: Vec<(OsString, File)>,
+    /// The path of that folder. It is `None` if the folder could not be opened.
+    last_path: Option<OsString>,
     /// Whether a file may replace a folder that is not empty. It may not in the folder of a child.
     replaces_folders: bool,
     /// The last folder that was removed with its content.
@@ -71,6 +73,7 @@ impl FolderWriter {
         Ok(Self {
             root: File::open(root)?,
             last: Vec::new(),
+            last_path: None,
             replaces_folders: true,
             lost_folder: None,
         })
@@ -81,6 +84,7 @@ impl FolderWriter {
         Self {
             root,
             last: Vec::new(),
+            last_path: None,
             replaces_folders: false,
             lost_folder: None,
         }
@@ -327,14 +331,18 @@ impl FolderWriter {
 
     /// Opens the folder that holds `path`, and also returns the last part of `path`.
     fn parent<'p>(&mut self, path: &'p Path, creates: bool) -> io::Result<(&File, &'p OsStr)> {
-        let (above, name) = path
-            .parent()
-            .zip(path.file_name())
-            .ok_or_else(|| io::Error::other("it has no name"))?;
-        Ok((self.open(above, creates)?, name))
+        let mut parts = path.components();
+        let Some(Component::Normal(name)) = parts.next_back() else {
+            return Err(io::Error::other("it has no name"));
+        };
+        Ok((self.open(parts.as_path(), creates)?, name))
     }
 
     fn open(&mut self, folder: &Path, creates: bool) -> io::Result<&File> {
+        if self.last_path.as_deref() == Some(folder.as_os_str()) {
+            return Ok(self.innermost());
+        }
+        self.last_path = None;
         let shared = self
             .last
             .iter()
@@ -345,6 +353,7 @@ impl FolderWriter {
             let next = enter(self.innermost(), part, creates)?;
             self.last.push((part.into(), next));
         }
+        self.last_path = Some(folder.into());
         Ok(self.innermost())
     }
 
@@ -363,10 +372,6 @@ pub(super) fn enter(above: &File, name: &OsStr, creates: bool) -> io::Result<Fil
         Err(Errno::NOTDIR | Errno::LOOP) => Err(no_folder(name)),
         opened => Ok(opened?.into()),
     }
-}
-
-pub(super) fn is_folder(found: &Stat) -> bool {
-    FileType::from_raw_mode(found.st_mode) == FileType::Directory
 }
 
 pub(super) fn is_python(path: &Path) -> bool {
