@@ -523,7 +523,9 @@ impl LineFields {
 
 /// Reads JSON. Bad bytes in a [`RawField`] or an unknown field do not keep the other fields from being read.
 pub(super) fn from_json<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
-    serde_json::from_slice(json).or_else(|_| serde_json::from_str(&repair::mark_bad_bytes(json)))
+    // One check of the whole line is faster than one for each of its strings.
+    let read = str::from_utf8(json).map_or_else(|_| serde_json::from_slice(json), serde_json::from_str);
+    read.or_else(|_| serde_json::from_str(&repair::mark_bad_bytes(json)))
 }
 
 fn missing(field: &str) -> String {
