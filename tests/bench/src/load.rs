@@ -125,13 +125,19 @@ impl Load {
     /// After [`LIMIT`].
     pub async fn settled(&self, messages: u64) -> MailboxRow {
         let end = Instant::now() + LIMIT;
+        let mut first = None;
         loop {
             let row = self.row().await;
-            if row.done + row.dead >= messages && row.waiting == 0 && row.in_flight == 0 {
+            let ended = row.done + row.dead;
+            if ended >= messages && row.waiting == 0 && row.in_flight == 0 {
                 return row;
             }
             assert!(Instant::now() < end, "{messages} messages are not settled: {row:#?}");
-            tokio::time::sleep(LOOK_EVERY).await;
+            // Each look costs the nodes about as much as a commit. So this waits for a part of the probable rest.
+            let (began, ended_then) = *first.get_or_insert((Instant::now(), ended));
+            let ratio = messages.saturating_sub(ended) as f64 / (ended.saturating_sub(ended_then) as f64).max(1.0);
+            let pause = began.elapsed().mul_f64((ratio / 4.0).min(0.25));
+            tokio::time::sleep(pause.clamp(LOOK_EVERY, 25 * LOOK_EVERY)).await;
         }
     }
 }
