@@ -173,6 +173,7 @@ impl Guard {
             make_folder: false,
             confinement: Box::default(),
             outlives: Outlives::Never,
+            not_before: None,
         };
         self.say(&ToGuard::Start(order), Vec::new());
         loop {

@@ -847,6 +847,7 @@ impl Node {
             incarnation: Incarnation(number),
             session,
             spec,
+            not_before: None,
         }));
     }
 
@@ -858,6 +859,7 @@ impl Node {
             incarnation: Incarnation(number),
             session: SESSION,
             spec,
+            not_before: None,
         }));
     }
 

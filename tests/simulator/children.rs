@@ -65,7 +65,13 @@ struct Worker {
 }
 
 impl Child {
-    pub fn start(order: &StartOrder, output: Vec<OwnedFd>, now: u64, truth: &mut GroundTruth) -> Self {
+    pub fn start(
+        order: &StartOrder,
+        output: Vec<OwnedFd>,
+        now: u64,
+        backoff_left: u64,
+        truth: &mut GroundTruth,
+    ) -> Self {
         let path = order
             .environment
             .iter()
@@ -109,7 +115,7 @@ impl Child {
         match child.program.as_str() {
             TASK_WORKER => child.tasks = socket.map(|socket| TaskWorker::start(socket, &order.command)),
             STAGE_WORKER => child.stage = socket.map(|socket| StageWorker::start(socket, &child.path)),
-            FRAGILE => child.report(ProgramEvent::Started, truth),
+            FRAGILE => child.report(ProgramEvent::Started(now + backoff_left), truth),
             _ => child.worker = socket.map(Worker::start),
         }
         if child.path == STAYING {

@@ -191,7 +191,10 @@ impl Guard {
                     started.push(order.run);
                 }
                 GuardAction::Fork(order) => {
-                    let child = Child::start(&order, std::mem::take(&mut self.output), now(), truth);
+                    let backoff_left = order
+                        .not_before
+                        .map_or(0, |end| end.since(clock).as_micros().div_ceil(1_000) as u64);
+                    let child = Child::start(&order, std::mem::take(&mut self.output), now(), backoff_left, truth);
                     trace(format!("n{}: {} starts as {}", self.machine + 1, child.path, order.run));
                     triggers::note(Trigger::Start);
                     truth.started.push((child.path.clone(), child.incarnation));

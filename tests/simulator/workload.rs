@@ -52,8 +52,8 @@ pub struct Report {
 
 #[derive(Debug)]
 pub enum ProgramEvent {
-    /// The program `fragile` has started.
-    Started,
+    /// The program `fragile` starts at this time, which may be the coming end of its backoff.
+    Started(u64),
     /// The program `fragile` has ended by itself.
     Crashed,
     /// A worker has done something with the message of this id.

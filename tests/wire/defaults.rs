@@ -1,7 +1,8 @@
 //! Defines the golden bytes of the types for read-only folders, judged deploys, known ids and the order of redrives.
 
+use pando_node_guard::BootTime;
 use pando_node_guard::container::ContainerPlan;
-use pando_node_guard::messages::{Confinement, FolderAccess};
+use pando_node_guard::messages::{Confinement, FolderAccess, StartOrder};
 use pando_protocol::golden::Golden;
 use pando_protocol::ids::Incarnation;
 use pando_protocol::left_data::LeftKind;
@@ -32,6 +33,8 @@ pub fn compare(golden: &mut Golden) {
             line(1206, |of: ContainerPlan| of.access, access),
         ],
     );
+    let end = BootTime::after_boot(std::time::Duration::from_secs(61));
+    golden.bytes("StartFields", &[line(1480, |of: StartOrder| of.not_before, Some(end))]);
     golden.values(
         "PreviewedLeftKinds",
         &[

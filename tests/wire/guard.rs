@@ -148,6 +148,7 @@ fn start(outlives: Outlives, confinement: Confinement) -> ToGuard {
         make_folder: true,
         outlives,
         confinement: Box::new(confinement),
+        not_before: None,
     })
 }
 

@@ -236,7 +236,14 @@ pub struct StartOrder {
     pub outlives: Outlives,
     /// The user, the limits and the secrets of the run.
     pub confinement: Box<Confinement>,
+    /// The end of the run's backoff, if the order comes up to [`LONGEST_LEAD`] earlier. The reaper prepares the run at
+    /// once, and starts the program at this time.
+    #[serde(default, with = "added::StartNotBefore")]
+    pub not_before: Option<BootTime>,
 }
+
+/// The longest time by which a [`StartOrder`] may precede its program.
+pub const LONGEST_LEAD: Duration = Duration::from_millis(10);
 
 /// The user, resource limits, secrets and folders of a run. The reaper sets them up before it starts the program. Paths
 /// are stored as bytes.

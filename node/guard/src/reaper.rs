@@ -27,7 +27,7 @@ use rustix::process::{Pid, PidfdFlags, Rlimit, WaitStatus};
 
 use super::clock::BootTime;
 use super::exec::{ExecSetup, PreparedProgram, variable};
-use super::messages::{Confinement, EndedHow, FromReaper, RunEnding, StartOrder, ToReaper};
+use super::messages::{Confinement, EndedHow, FromReaper, LONGEST_LEAD, RunEnding, StartOrder, ToReaper};
 use super::socket::{self, Parcel};
 use super::{sys, tree};
 use crate::cgroups::RunCgroup;
@@ -164,6 +164,7 @@ impl<'a> Reaper<'a> {
         let signals = sys::signal_descriptor(&[libc::SIGCHLD, libc::SIGTERM]).map_err(cannot("watch for its end"))?;
         let (failure, failed) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)
             .map_err(|error| cannot("make a pipe")(error.into()))?;
+        await_backoff(setup.order);
         let main = Self::fork(setup, &program, &failed)?;
         Ok(Self {
             socket: setup.socket,
@@ -454,6 +455,13 @@ impl<'a> Reaper<'a> {
             .into_iter()
             .filter_map(|pid| rustix::process::getpgid(Some(pid)).ok())
             .collect()
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "sleeps where no lease waits")]
+fn await_backoff(order: &StartOrder) {
+    if let Some(end) = order.not_before {
+        std::thread::sleep(end.since(BootTime::now()).min(LONGEST_LEAD));
     }
 }
 

@@ -48,7 +48,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_node_guard::cgroups::Cgroups;
-use pando_node_guard::messages::VoterAddress;
+use pando_node_guard::messages::{LONGEST_LEAD, VoterAddress};
 use pando_node_guard::{BootTime, GuardLock, OBITUARY_LIMIT};
 use pando_node_host::disk::Disk;
 use pando_node_host::handover::InheritedDescriptors;
@@ -189,6 +189,8 @@ pub struct ChildProcesses {
     renewals: mpsc::UnboundedSender<ChildOrder>,
     board: RunBoard,
     machine: Arc<dyn Machine>,
+    /// A guard of release 0.10 starts each program at once.
+    has_old_guard: bool,
 }
 
 impl ChildProcesses {
@@ -200,6 +202,7 @@ impl ChildProcesses {
         let (events, received_events) = mpsc::channel(WAITING_EVENTS);
         let board = options.board.clone();
         let machine = options.machine.clone();
+        let has_old_guard = options.confining.has_old_guard;
         let runs = driver::ChildDriver::launch(options, received_orders, received_renewals, events).await?;
         tokio::spawn(runs.run());
         Ok((
@@ -208,6 +211,7 @@ impl ChildProcesses {
                 renewals,
                 board,
                 machine,
+                has_old_guard,
             },
             received_events,
         ))
@@ -237,6 +241,14 @@ impl ChildProcesses {
 impl Processes for ChildProcesses {
     fn now(&self) -> BootTime {
         self.machine.now()
+    }
+
+    fn lead(&self) -> Duration {
+        if self.has_old_guard {
+            Duration::ZERO
+        } else {
+            LONGEST_LEAD
+        }
     }
 
     fn hurry(&self) {

@@ -26,6 +26,11 @@ pub trait Processes: Send + 'static {
     /// Queues an order and returns at once. The result arrives as a [`ChildEvent`].
     fn order(&self, order: ChildOrder);
 
+    /// How long before [`RunStart::not_before`] a start may be ordered.
+    fn lead(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// From now on, stopping a child no longer waits for its open connections to drain. This is called if the node's
     /// shutdown has little time left.
     fn hurry(&self) {}
@@ -108,6 +113,8 @@ pub struct RunStart {
     pub session: SessionId,
     /// The spec of the run.
     pub spec: Arc<ProcessSpec>,
+    /// The end of the run's backoff, if that is still to come. The run is prepared meanwhile.
+    pub not_before: Option<BootTime>,
 }
 
 /// Receives the result of [`ChildOrder::Signal`].

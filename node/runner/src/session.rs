@@ -350,9 +350,10 @@ impl<P: Processes> Runner<P> {
                 .map(|check| Instant::now() + check.since(now))
                 .fold(beat_at, Instant::min)
         };
+        let early = |start: Instant| start - self.processes.lead();
         let SessionState::Held(session) = &self.state else {
             let restarts = if self.leaves_since.is_none() {
-                self.survivors.runs.next_start(false)
+                self.survivors.runs.next_start(false).map(early)
             } else {
                 None
             };
@@ -365,7 +366,7 @@ impl<P: Processes> Runner<P> {
         if session.leaving.is_some() || !self.record.is_saved() {
             return check;
         }
-        let starts = session.runs.next_start(session.is_known);
+        let starts = session.runs.next_start(session.is_known).map(early);
         starts.into_iter().fold(check, Instant::min)
     }
 

@@ -67,19 +67,19 @@ impl FailingTree {
                 self.crashed_at = now();
                 self.crashed_in = (!report.is_ending).then_some(report.session);
             }
-            ProgramEvent::Started if is_stable(report.session) => {
+            ProgramEvent::Started(at) if is_stable(report.session) => {
                 if self.crashed_in.take().is_some_and(is_stable) {
                     self.charged.push(self.crashed_at);
-                    self.check_restart();
+                    self.check_restart(at);
                 }
-                if now() < self.paused_until {
+                if at < self.paused_until {
                     violate(
                         "a failed member pauses",
                         format!("{} starts again too early", self.policy.child()),
                     );
                 }
             }
-            ProgramEvent::Started
+            ProgramEvent::Started(_)
             | ProgramEvent::Task(..)
             | ProgramEvent::BeganEdit(_)
             | ProgramEvent::LeftMessage
@@ -96,7 +96,7 @@ impl FailingTree {
         }
     }
 
-    fn check_restart(&self) {
+    fn check_restart(&self, started_at: u64) {
         let child = self.policy.child();
         let within = |window: u64| {
             self.charged
@@ -117,7 +117,7 @@ impl FailingTree {
             );
         }
         let delay = LONGEST_DELAY_MS.min(FIRST_DELAY_MS << within(RESET_AFTER_MS).saturating_sub(1));
-        let waited = now() - self.crashed_at;
+        let waited = started_at - self.crashed_at;
         if waited < delay {
             violate(
                 "restarts back off",

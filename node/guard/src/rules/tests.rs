@@ -27,6 +27,7 @@ fn order(number: u64, session: SessionId) -> StartOrder {
         make_folder: false,
         confinement: Box::default(),
         outlives: Outlives::Never,
+        not_before: None,
     }
 }
 

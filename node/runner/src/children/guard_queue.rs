@@ -147,6 +147,7 @@ mod tests {
                 make_folder: false,
                 confinement: Box::default(),
                 outlives: Outlives::Never,
+                not_before: None,
             };
             outbox.push(&ToGuard::Start(order), Vec::new()).unwrap();
         }

@@ -209,6 +209,7 @@ impl RunSetup {
             make_folder: self.make_folder,
             outlives: self.outlives,
             confinement,
+            not_before: None,
         }
     }
 }

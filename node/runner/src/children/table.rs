@@ -183,9 +183,9 @@ impl RunTable {
         let RunStart {
             path,
             incarnation,
-            session,
             spec,
-        } = start;
+            ..
+        } = start.clone();
         let newest = self
             .memory_of_paths
             .get(&path)
@@ -211,21 +211,20 @@ impl RunTable {
         // Read the new OOM kills from the kernel's log before the process starts, and match them to runs by PID. The
         // new process may reuse the PID of an earlier victim, so a later match could blame the wrong run.
         self.note_oom_victims();
-        if let Err(why) = self.try_start(&path, incarnation, session, &spec, prepared, outbox) {
+        if let Err(why) = self.try_start(&start, prepared, outbox) {
             self.note_end(&path, incarnation, &spec);
             self.refuse_start(path, incarnation, why);
         }
     }
 
-    fn try_start(
-        &mut self,
-        path: &Path,
-        incarnation: Incarnation,
-        session: SessionId,
-        spec: &Arc<ProcessSpec>,
-        prepared: Preparations,
-        outbox: &mut GuardQueue,
-    ) -> Result<(), String> {
+    fn try_start(&mut self, start: &RunStart, prepared: Preparations, outbox: &mut GuardQueue) -> Result<(), String> {
+        let &RunStart {
+            ref path,
+            incarnation,
+            session,
+            ref spec,
+            not_before,
+        } = start;
         // Register the run's sockets, pipes and tasks with the runtime for ordinary work, so that they cannot delay the
         // thread that renews the lease.
         let threads = Pool::Work.handle();
@@ -263,7 +262,9 @@ impl RunTable {
         {
             setup.borrow_variables(child.setup());
         }
-        if let Err(error) = outbox.push(&ToGuard::Start(setup.order(NO_PROBE, &spec.command)), ends) {
+        let mut order = setup.order(NO_PROBE, &spec.command);
+        order.not_before = not_before;
+        if let Err(error) = outbox.push(&ToGuard::Start(order), ends) {
             pipes.discard();
             return Err(format!("its command and environment cannot be handed over: {error}"));
         }
@@ -576,6 +577,7 @@ mod tests {
                     incarnation,
                     session: SessionId(1),
                     spec: spec.clone(),
+                    not_before: None,
                 },
                 Preparations::default(),
                 &mut outbox,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_node_guard::messages::{FromGuard, RunId, ToGuard};
-use pando_protocol::ids::{Incarnation, Path};
+use pando_protocol::ids::{Incarnation, Path, SessionId};
 use pando_protocol::session::{Desired, DesiredChanges, Observation, Wanted};
 use pando_supervision::desired::{Action, Local, plan};
 use tokio::time::Instant;
@@ -117,7 +117,7 @@ impl<P: Processes> Runner<P> {
         }
     }
 
-    /// Starts the runs whose delay is over.
+    /// Starts the runs whose delay is over, or ends so soon that they can be prepared.
     pub(super) fn start_due(&mut self) {
         let SessionState::Held(session) = &mut self.state else {
             return self.supervise_alone();
@@ -138,23 +138,14 @@ impl<P: Processes> Runner<P> {
             };
             session.observe(&self.voters, self.processes.now(), begun);
         }
-        for Wanted {
-            path,
-            incarnation,
-            spec,
-            ..
-        } in session.runs.take_due(Instant::now(), session.is_known)
-        {
+        let by = Instant::now() + self.processes.lead();
+        for (due, wanted) in session.runs.take_due(by, session.is_known) {
             debug_assert!(
-                session.is_known || !spec.on_disconnect.delays_replacement(),
-                "{path} starts before the log shows that its session was begun"
+                session.is_known || !wanted.spec.on_disconnect.delays_replacement(),
+                "{} starts before the log shows that its session was begun",
+                wanted.path
             );
-            self.processes.order(ChildOrder::Start(RunStart {
-                path,
-                incarnation,
-                session: session.id,
-                spec,
-            }));
+            order_start(&self.processes, session.id, due, wanted);
         }
     }
 
@@ -171,24 +162,15 @@ impl<P: Processes> Runner<P> {
             tracing::warn!(run = %incarnation, "stopping a child that fails its liveness check while this node is cut off");
             self.processes.order(ChildOrder::Stop(incarnation));
         }
-        for Wanted {
-            path,
-            incarnation,
-            spec,
-            ..
-        } in self.survivors.runs.take_due(Instant::now(), false)
-        {
+        let by = Instant::now() + self.processes.lead();
+        for (due, wanted) in self.survivors.runs.take_due(by, false) {
+            let Wanted { path, incarnation, .. } = &wanted;
             debug_assert!(
-                spec.on_disconnect == pando_protocol::spec::OnDisconnect::Continue,
+                wanted.spec.on_disconnect == pando_protocol::spec::OnDisconnect::Continue,
                 "{path} starts without a lease, but must not run twice"
             );
             tracing::warn!(%path, run = %incarnation, "restarting a child while this node is cut off");
-            self.processes.order(ChildOrder::Start(RunStart {
-                path,
-                incarnation,
-                session,
-                spec,
-            }));
+            order_start(&self.processes, session, due, wanted);
         }
     }
 
@@ -315,4 +297,16 @@ impl<P: Processes> Runner<P> {
             self.observe(observation);
         }
     }
+}
+
+/// Orders a start whose backoff ends at `due`.
+fn order_start(processes: &impl Processes, session: SessionId, due: Instant, wanted: Wanted) {
+    let rest = due.saturating_duration_since(Instant::now());
+    processes.order(ChildOrder::Start(RunStart {
+        path: wanted.path,
+        incarnation: wanted.incarnation,
+        session,
+        spec: wanted.spec,
+        not_before: (!rest.is_zero()).then(|| processes.now().plus(rest)),
+    }));
 }

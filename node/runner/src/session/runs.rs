@@ -75,10 +75,6 @@ struct SessionRun {
     deliveries: BTreeSet<u64>,
 }
 
-/// A restart begins this long before its backoff delay is over. Noticing the previous exit and creating the new process
-/// take at least this long, so the real gap between the two processes is still the full delay.
-const STARTS_TAKE: Duration = Duration::from_millis(1);
-
 impl SessionRun {
     fn new(path: Path, state: Local) -> Self {
         let delay = Duration::ZERO;
@@ -177,9 +173,7 @@ impl SessionRuns {
     /// otherwise from `now`.
     pub fn schedule_start(&mut self, wanted: Wanted, now: Instant) {
         let due = match (&wanted.after, self.exits.get(&wanted.path)) {
-            (Some(after), Some(last)) if last.incarnation == *after => {
-                last.at + wanted.delay.saturating_sub(STARTS_TAKE)
-            }
+            (Some(after), Some(last)) if last.incarnation == *after => last.at + wanted.delay,
             _ => now + wanted.delay,
         };
         let number = wanted.incarnation;
@@ -265,9 +259,10 @@ impl SessionRuns {
             .min()
     }
 
-    /// Takes the runs whose start is due, and marks them as running. Runs with `on_disconnect = "keep"` or `stop_after`
-    /// are taken only if `is_session_known`, which says that the Raft log shows that this node uses its session.
-    pub fn take_due(&mut self, now: Instant, is_session_known: bool) -> Vec<Wanted> {
+    /// Takes the runs whose start is due `by` this time, each with its own time, and marks them as running. Runs with
+    /// `on_disconnect = "keep"` or `stop_after` are taken only if `is_session_known`, which says that the Raft log shows
+    /// that this node uses its session.
+    pub fn take_due(&mut self, by: Instant, is_session_known: bool) -> Vec<(Instant, Wanted)> {
         let mut due = Vec::new();
         let mut taken = self.taken_by_orphans();
         self.delayed.retain(|number| {
@@ -276,16 +271,16 @@ impl SessionRuns {
             };
             if (is_session_known || !held.needs_known_session())
                 && self.paused.allows(held)
-                && let Some((_, wanted)) = held
+                && let Some(start) = held
                     .start
-                    .take_if(|(at, wanted)| *at <= now && taken.as_mut().is_none_or(|taken| taken.admit(wanted)))
+                    .take_if(|(at, wanted)| *at <= by && taken.as_mut().is_none_or(|taken| taken.admit(wanted)))
             {
                 debug_assert!(
                     held.state == Local::Waiting,
                     "run {number} may start only while it waits for its start"
                 );
                 held.state = Local::Running;
-                due.push(wanted);
+                due.push(start);
             }
             held.start.is_some()
         });
@@ -498,10 +493,7 @@ mod tests {
             None,
         );
         runs.schedule_start(wanted(2, Some(1), 100), start + Duration::from_millis(60));
-        assert_eq!(
-            runs.next_start(false),
-            Some(start + Duration::from_millis(140) - STARTS_TAKE)
-        );
+        assert_eq!(runs.next_start(false), Some(start + Duration::from_millis(140)));
     }
 
     #[test]
@@ -544,7 +536,8 @@ mod tests {
         };
         runs.schedule_start(desired(1).run.remove(0), Instant::now());
         assert!(runs.adapt(&desired(2)).is_empty());
-        assert_eq!(runs.take_due(Instant::now(), false), desired(2).run);
+        let due = runs.take_due(Instant::now(), false).into_iter();
+        assert_eq!(Vec::from_iter(due.map(|(_, wanted)| wanted)), desired(2).run);
         assert!(runs.adapt(&desired(2)).is_empty());
         assert_eq!(runs.adapt(&desired(3)), desired(3).run.iter().collect::<Vec<_>>());
         assert!(runs.adapt(&desired(3)).is_empty());

@@ -418,6 +418,9 @@ fields! {
     1463 StatusRedrives: Detail since 11, "the redrives in the status of a message";
     1464 StatusFailuresLeftOut: Detail since 11, "the failures that the status of a message leaves out";
 
+    // Restarts: 1480 to 1499.
+    1480 StartNotBefore: Detail since 11, "the end of the backoff of a run that is prepared early";
+
     // Borrowed slots: 1360 to 1379.
     1360 DeclaredConcurrency: Detail since 11, "the number of messages that a worker handles at once";
     1361 WorkerRecall: Detail since 11, "the child for which a worker gives its slots back";
