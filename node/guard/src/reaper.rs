@@ -164,7 +164,7 @@ impl<'a> Reaper<'a> {
         let signals = sys::signal_descriptor(&[libc::SIGCHLD, libc::SIGTERM]).map_err(cannot("watch for its end"))?;
         let (failure, failed) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)
             .map_err(|error| cannot("make a pipe")(error.into()))?;
-        await_backoff(setup.order);
+        await_backoff(setup.order.not_before, setup.not_after);
         let main = Self::fork(setup, &program, &failed)?;
         Ok(Self {
             socket: setup.socket,
@@ -458,9 +458,11 @@ impl<'a> Reaper<'a> {
     }
 }
 
+/// Waits for the `end` of a backoff, but never beyond the end of the lease.
 #[expect(clippy::disallowed_methods, reason = "sleeps where no lease waits")]
-fn await_backoff(order: &StartOrder) {
-    if let Some(end) = order.not_before {
+fn await_backoff(end: Option<BootTime>, lease_end: Option<BootTime>) {
+    if let Some(end) = end {
+        let end = lease_end.map_or(end, |lease_end| lease_end.min(end));
         std::thread::sleep(end.since(BootTime::now()).min(LONGEST_LEAD));
     }
 }
@@ -486,5 +488,20 @@ fn never_ran(why: String) -> RunEnding {
 fn send_to_guard(socket: &OwnedFd, message: &FromReaper, descriptors: Vec<OwnedFd>) {
     if let Ok(parcel) = Parcel::with(message, descriptors) {
         let _ = socket::send(socket, &parcel);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_waits_for_its_backoff_but_not_for_a_wrong_clock() {
+        let end = BootTime::now().plus(LONGEST_LEAD);
+        await_backoff(Some(end), None);
+        assert!(BootTime::now() >= end);
+        let wrong = end.plus(Duration::from_hours(1));
+        await_backoff(Some(wrong), None);
+        assert!(BootTime::now() < wrong);
     }
 }
