@@ -397,7 +397,7 @@ impl Row {
             Self::Flushes => told(Subject::Flushes, "flushes of the disk for a commit of one voter", ""),
             Self::Restart => {
                 let what = "a child's exit to its next first instruction, less the backoff, decided by a majority";
-                row(Subject::Restart, what, "ms", AtMostTimes(Peer::Floor, 2.5))
+                row(Subject::Restart, what, "ms", AtMostTimes(Peer::Runsv, 0.8))
             }
             Self::NodeKilled => {
                 let what = "node process `kill -9`, the leader survives: its child's first sign of life elsewhere";
