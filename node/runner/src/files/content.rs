@@ -1,7 +1,6 @@
 //! Compares what is in a child's folder with what a spec sends. All functions block.
 #![expect(clippy::disallowed_methods, reason = "on a thread of its own")]
 
-use std::fmt;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::os::unix::ffi::OsStrExt;
@@ -71,17 +70,6 @@ impl Sent {
             Source::Link(_) => Kind::Link,
             Source::File(_) | Source::Packed(_) => Kind::File,
         }
-    }
-}
-
-/// Shows a checksum in one step instead of 32, for the lists that have one for each file.
-pub(super) struct Hex(pub Checksum);
-
-impl fmt::Display for Hex {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
-        let digits = self.0.0.map(|byte| [digit(byte >> 4), digit(byte & 15)]);
-        f.write_str(str::from_utf8(digits.as_flattened()).map_err(|_| fmt::Error)?)
     }
 }
 

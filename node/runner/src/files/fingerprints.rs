@@ -16,7 +16,7 @@ use pando_node_guard::ownership::is_folder;
 use pando_protocol::files::Checksum;
 use rustix::fs::Stat;
 
-use super::content::{Hex, Kind, Sent};
+use super::content::{Kind, Sent};
 use super::ledger::{items, word_and_path};
 use super::writer::FolderWriter;
 
@@ -94,7 +94,7 @@ fn fingerprint(found: &Stat, content: Option<Checksum>) -> String {
     let mut word = String::with_capacity(USUAL_BYTES);
     _ = write!(word, "{}", found.st_ino);
     if let Some(content) = content {
-        _ = write!(word, ",{}.{},{}", found.st_ctime, found.st_ctime_nsec, Hex(content));
+        _ = write!(word, ",{}.{},{content}", found.st_ctime, found.st_ctime_nsec);
     }
     _ = write!(word, ":{}:{}.{}", found.st_size, found.st_mtime, found.st_mtime_nsec);
     word

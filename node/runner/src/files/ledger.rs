@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use pando_protocol::files::Checksum;
 
-use super::content::{Hex, Sent, checksum_at};
+use super::content::{Sent, checksum_at};
 use super::journals;
 use super::writer::{BYTECODE, FolderWriter, below};
 
@@ -179,12 +179,12 @@ impl fmt::Display for Entry {
             Origin::Dropped => "dropped,",
         })?;
         match self.base {
-            Base::Content(checksum) => write!(f, "{},", Hex(checksum))?,
+            Base::Content(checksum) => write!(f, "{checksum},")?,
             Base::Length(length) => write!(f, "{length},")?,
             Base::Unknown => f.write_str("-,")?,
         }
         match self.next {
-            Some(next) => write!(f, "{},", Hex(next))?,
+            Some(next) => write!(f, "{next},")?,
             None => f.write_str("-,")?,
         }
         match self.mode {
