@@ -15,7 +15,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use pando_node_guard::messages::{
-    Configuration, FromGuard, MESSAGE_LIMIT, Outlives, Renewal, RunId, StartOrder, ToGuard, VoterAddress,
+    Configuration, FromGuard, LONGEST_LEAD, MESSAGE_LIMIT, Outlives, Renewal, RunId, StartOrder, ToGuard, VoterAddress,
 };
 use pando_node_guard::socket::{self, Parcel};
 use pando_node_guard::{BootTime, GuardLock, ObituaryContext, find_marked, mark};
@@ -31,7 +31,8 @@ fn main() {
     the_death_of_a_node_is_reported_once_all_is_gone();
     a_node_that_leaves_is_not_reported();
     a_node_that_hangs_loses_its_children_at_the_kill_time();
-    println!("3 tests passed");
+    a_program_that_is_ordered_early_waits_for_its_backoff();
+    println!("4 tests passed");
 }
 
 /// Notes what is left at that moment, in the file that stands for the voter.
@@ -89,6 +90,18 @@ fn a_node_that_hangs_loses_its_children_at_the_kill_time() {
     while !find_marked(&guard.mark).expect("/proc").is_empty() {
         assert!(Instant::now() < until, "children live past their kill time");
         std::thread::sleep(Duration::from_millis(2));
+    }
+    guard.say(&ToGuard::Leave, Vec::new());
+    assert!(guard.process.wait().expect("the guard ends").success());
+}
+
+fn a_program_that_is_ordered_early_waits_for_its_backoff() {
+    let mut guard = Guard::launch();
+    // A slow start would hide a missing wait, so there are several.
+    for number in 1..=5 {
+        let end = BootTime::now().plus(LONGEST_LEAD);
+        guard.start_at(number, "exec sleep 600", Some(end));
+        assert!(BootTime::now() >= end, "run {number} has started within its backoff");
     }
     guard.say(&ToGuard::Leave, Vec::new());
     assert!(guard.process.wait().expect("the guard ends").success());
@@ -157,6 +170,10 @@ impl Guard {
     }
 
     fn start(&mut self, number: u64, script: &str) {
+        self.start_at(number, script, None);
+    }
+
+    fn start_at(&mut self, number: u64, script: &str, not_before: Option<BootTime>) {
         let run = RunId {
             incarnation: Incarnation(number),
             probe: 0,
@@ -173,7 +190,7 @@ impl Guard {
             make_folder: false,
             confinement: Box::default(),
             outlives: Outlives::Never,
-            not_before: None,
+            not_before,
         };
         self.say(&ToGuard::Start(order), Vec::new());
         loop {

@@ -164,7 +164,10 @@ impl<'a> Reaper<'a> {
         let signals = sys::signal_descriptor(&[libc::SIGCHLD, libc::SIGTERM]).map_err(cannot("watch for its end"))?;
         let (failure, failed) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)
             .map_err(|error| cannot("make a pipe")(error.into()))?;
-        await_backoff(setup.order.not_before, setup.not_after);
+        if let Some(end) = setup.order.not_before {
+            #[expect(clippy::disallowed_methods, reason = "sleeps where no lease waits")]
+            std::thread::sleep(rest_of_backoff(BootTime::now(), end, setup.not_after));
+        }
         let main = Self::fork(setup, &program, &failed)?;
         Ok(Self {
             socket: setup.socket,
@@ -458,13 +461,10 @@ impl<'a> Reaper<'a> {
     }
 }
 
-/// Waits for the `end` of a backoff, but never beyond the end of the lease.
-#[expect(clippy::disallowed_methods, reason = "sleeps where no lease waits")]
-fn await_backoff(end: Option<BootTime>, lease_end: Option<BootTime>) {
-    if let Some(end) = end {
-        let end = lease_end.map_or(end, |lease_end| lease_end.min(end));
-        std::thread::sleep(end.since(BootTime::now()).min(LONGEST_LEAD));
-    }
+/// The time from `now` to the `end` of a backoff. It never reaches beyond the end of the lease.
+fn rest_of_backoff(now: BootTime, end: BootTime, lease_end: Option<BootTime>) -> Duration {
+    let end = lease_end.map_or(end, |lease_end| lease_end.min(end));
+    end.since(now).min(LONGEST_LEAD)
 }
 
 fn starts_container(order: &StartOrder) -> bool {
@@ -496,12 +496,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_waits_for_its_backoff_but_not_for_a_wrong_clock() {
-        let end = BootTime::now().plus(LONGEST_LEAD);
-        await_backoff(Some(end), None);
-        assert!(BootTime::now() >= end);
-        let wrong = end.plus(Duration::from_hours(1));
-        await_backoff(Some(wrong), None);
-        assert!(BootTime::now() < wrong);
+    fn the_wait_for_a_backoff_ends_with_the_lease_and_survives_a_wrong_clock() {
+        let (now, millis) = (BootTime::now(), Duration::from_millis);
+        let after = |count| now.plus(millis(count));
+        assert_eq!(rest_of_backoff(now, after(7), None), millis(7));
+        assert_eq!(rest_of_backoff(now, after(7), Some(after(900))), millis(7));
+        assert_eq!(rest_of_backoff(now, after(7), Some(after(2))), millis(2));
+        assert_eq!(rest_of_backoff(after(8), after(7), None), Duration::ZERO);
+        assert_eq!(rest_of_backoff(now, after(3_600_000), None), LONGEST_LEAD);
     }
 }

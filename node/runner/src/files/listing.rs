@@ -356,3 +356,23 @@ fn plain_text(bytes: Vec<u8>) -> Option<String> {
     let is_plain = |text: &String| (1..=MAX_PATH).contains(&(text.len() as u64)) && !text.contains('\0');
     String::from_utf8(bytes).ok().filter(is_plain)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_stretch_with_a_name_outside_its_folder_is_not_used() {
+        let data = tempfile::tempdir().unwrap();
+        let (stored, first) = (FileFolder::listings(data.path()), Checksum([7; 32]));
+        for (name, is_used) in [("a/b", true), ("../b", false), ("a/../../b", false), ("/b", false)] {
+            let stretch = Stretch {
+                pieces: vec![(first, 1_024)],
+                entries: vec![(name.into(), Listed::Folder { mode: 0o755 })],
+                has_end: true,
+            };
+            stretch.save(&stored, first).unwrap();
+            assert_eq!(Stretch::load(&stored, first).is_some(), is_used, "{name}");
+        }
+    }
+}
