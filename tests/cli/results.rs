@@ -185,10 +185,10 @@ async fn the_status_shows_the_payload_and_the_attempts_in_every_state_and_the_ol
         ("scheduled", "scheduled", ["│ later", "  due: ", "  expiry: "], 0),
         ("waiting", "waiting", ["│ soon", "sent ", "0 attempts\n"], 0),
         ("retrying", retrying, ["│ key 75", "1 attempt, 1 charged", evidence], 0),
-        ("done", "done", ["payload, 5 bytes", "reply, 5 bytes", "│ hello"], 0),
+        ("done", "done", ["payload, 5 bytes", "reply, 5 bytes", "│ hello"], 4),
         ("dead", "dead", ["│ key 65", "  why: ", evidence], 4),
-        ("by-message", "cancelled", ["│ later", "ended ", "0 attempts\n"], 0),
-        ("by-schedule", "cancelled", ["│ later", "ended ", "0 attempts\n"], 0),
+        ("by-message", "cancelled", ["│ later", "ended ", "0 attempts\n"], 4),
+        ("by-schedule", "cancelled", ["│ later", "ended ", "0 attempts\n"], 4),
     ] {
         let mut texts = vec![run(&format!("message status r/kept {id}")).with_code(0).stdout];
         let old = run(&format!("mailbox show-message r/kept {id}")).with_code(code_of_old);
@@ -203,7 +203,7 @@ async fn the_status_shows_the_payload_and_the_attempts_in_every_state_and_the_ol
     let new = status(&cluster, "retrying");
     assert_eq!((&old["state"], &new["delayed"]), (&json!("delayed"), &json!(true)));
     assert_eq!((&old["attempts"], &old["charged"]), (&new["failures"], &new["charged"]));
-    let refused = run("mailbox show-message r/kept done -o json").with_code(4);
+    let refused = run("mailbox show-message r/kept done").with_code(4);
     assert!(
         refused.stderr.contains("`pando message status` shows its result"),
         "{refused:?}"

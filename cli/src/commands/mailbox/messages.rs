@@ -2,8 +2,7 @@
 
 use pando_protocol::ids::Path;
 use pando_protocol::json::MessageJson;
-use pando_protocol::mail::{MessageFilter, MessageRow, MessageState, ReportedState};
-use pando_protocol::rejection::Rejection;
+use pando_protocol::mail::{MessageFilter, MessageRow, MessageState};
 use pando_protocol::safe_text::one_line;
 use pando_protocol::wording::reword;
 
@@ -56,32 +55,20 @@ pub async fn list(
     reading.judge(&view)
 }
 
-/// Shows one message. The text is that of `pando message status`. The JSON is the row that the list has, so it exists
-/// only for a message that has not ended.
+/// Shows one message that has not ended. The text is that of `pando message status`, and the JSON is the row of the list.
 pub async fn show(connection: &Connection, path: Path, id: String, reading: Reading) -> Result<(), Failure> {
     let id = message_ids::for_read(connection, &path, id, reading.freshness()).await?;
-    let read = connection.message(path.clone(), id.clone(), reading.freshness()).await;
-    let id = match (read, reading.output) {
-        (read, OutputFormat::Json) => {
-            let read = read?;
+    let read = connection.message(path.clone(), id, reading.freshness()).await?;
+    match reading.output {
+        OutputFormat::Json => {
             output::emit_json(&MessageJson::from(read.value))?;
-            return reading.judge(&read.view);
+            reading.judge(&read.view)
         }
-        (Ok(read), OutputFormat::Table) => format!("#{}", read.value.number),
-        (Err(failure), OutputFormat::Table) => {
-            let has_ended = matches!(failure.rejection(), Some(Rejection::WrongState { .. }));
-            if !has_ended || !has_kept_result(connection, &path, &id, reading).await? {
-                return Err(failure);
-            }
-            id
+        OutputFormat::Table => {
+            let number = format!("#{}", read.value.number);
+            message::show(Sender::Cluster(connection), &path, &number, reading).await
         }
-    };
-    message::show(Sender::Cluster(connection), &path, &id, reading).await
-}
-
-async fn has_kept_result(connection: &Connection, path: &Path, id: &str, reading: Reading) -> Result<bool, Failure> {
-    let status = connection.message_status(path, id, reading.freshness()).await?.value;
-    Ok(status.state != ReportedState::Dead && status.payload_bytes().is_some())
+    }
 }
 
 fn table(rows: &[MessageRow], path: &Path, now: u64) -> Table {
