@@ -196,7 +196,7 @@ async fn messages_and_dead_letters_show_their_key_state_and_expiry() {
         ("mailbox ls k/actor --messages", "alice"),
         ("schedule ls", "alice"),
         ("state ls k/actor", "bad"),
-        ("status", "dead letters hold 1 key of /k/actor"),
+        ("status", "dead letters block 1 key of /k/actor"),
     ] {
         let text = pando(&cluster, command).with_code(0).stdout;
         assert!(text.contains(shown) && !text.contains("pando="), "{command}: {text}");

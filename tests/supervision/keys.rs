@@ -260,7 +260,7 @@ fn a_dead_letter_holds_its_key_until_an_operator_decides() {
     let mut actors = Actors::new("mailbox.hold_failed_keys = true");
     actors.send(&["a1", "a2"]);
     actors.say("a1", rejected());
-    assert!(actors.held().is_empty() && actors.blocked().contains("dead letters hold the keys"));
+    assert!(actors.held().is_empty() && actors.blocked().contains("dead letters block the keys"));
     let (rows, summary) = report::key(&actors.0.cluster, &path(WORKER), "a").unwrap();
     assert_eq!(
         (rows[0].held_by.as_deref(), rows[0].messages, summary.held),

@@ -127,7 +127,7 @@ async fn list(connection: &Connection, path: &Path, limit: u32, reading: Reading
 }
 
 fn table(rows: &[KeyRow]) -> Table {
-    let mut table = Table::new(["KEY", "MESSAGES", "HELD BY", "BYTES", "STATE"]);
+    let mut table = Table::new(["KEY", "MESSAGES", "BLOCKED BY", "BYTES", "STATE"]);
     for row in rows {
         table.row([
             row.key.as_str().into(),
@@ -153,7 +153,7 @@ fn describe(summary: KeySummary) -> String {
         );
     }
     if summary.held > 0 {
-        text += &format!("; dead letters hold {}", human::count(summary.held, "key"));
+        text += &format!("; dead letters block {}", human::count(summary.held, "key"));
     }
     text
 }

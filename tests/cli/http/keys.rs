@@ -107,7 +107,7 @@ async fn the_dashboard_shows_state_as_text_and_deletes_it() {
             "{page}: {text}"
         );
     }
-    assert!(browser.call("GET /ui/").text.contains("has 1 held key"));
+    assert!(browser.call("GET /ui/").text.contains("has 1 blocked key"));
     let question = browser.call(&format!("GET /ui/action?do=delete-state&{subject}")).text;
     assert!(question.contains(r#"name="key" value="&lt;i&gt;""#), "{question}");
     assert_eq!(

@@ -27,7 +27,7 @@ pub fn find(cluster: &Cluster, own: &NodeName) -> Vec<Trouble> {
         .iter()
         .map(|(path, mailbox)| (path, mailbox.key_summary().held));
     let held = held.filter(|(_, count)| *count > 0).take(NAMED).map(|(path, count)| {
-        let message = format!("dead letters hold {} of {path}", human::count(count, "key"));
+        let message = format!("dead letters block {} of {path}", human::count(count, "key"));
         let advice = format!("redrive or purge those dead letters; `pando state ls {path}` names them");
         Trouble::new(ProblemKind::KeysHeld.as_str(), own.clone(), message, &advice)
     });

@@ -215,9 +215,9 @@ fn held_keys(row: &MailboxRow, mailbox: &Mailbox) -> Option<Problem> {
             row,
             ProblemKind::KeysHeld,
             Warning,
-            &format!("has {}", count(held, "held key")),
+            &format!("has {}", count(held, "blocked key")),
         )
-        .because(format!("dead letters hold {} of {}", count(held, "key"), row.path))
+        .because(format!("dead letters block {} of {}", count(held, "key"), row.path))
         .advising(format!(
             "redrive or purge those dead letters; `pando state ls {}` names them",
             row.path

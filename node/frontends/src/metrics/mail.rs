@@ -52,7 +52,7 @@ pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
         ("mailbox_in_flight", "Messages that workers hold", Mailbox::in_flight),
         (
             "mailbox_undecided",
-            "Messages that are held back until a worker is known to be well or sick",
+            "Messages that wait until a worker is known to be well or sick",
             |mailbox| mailbox.queues.undecided.len() as u64,
         ),
         (
@@ -71,7 +71,7 @@ pub(super) fn of_mailboxes(registry: &mut Registry, cluster: &Cluster) {
         ("mailbox_keys_with_state", "Keys that have state", |mailbox| {
             mailbox.key_summary().states
         }),
-        ("mailbox_held_keys", "Keys that dead letters hold", |mailbox| {
+        ("mailbox_held_keys", "Keys that dead letters block", |mailbox| {
             mailbox.key_summary().held
         }),
     ];

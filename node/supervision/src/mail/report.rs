@@ -187,7 +187,7 @@ fn blocked(cluster: &Cluster, path: &Path, mailbox: &Mailbox) -> Option<String> 
     }
     if mailbox.messages.len() as u64 == mailbox.keys.behind {
         return Some(format!(
-            "dead letters hold the keys of all waiting messages: redrive or purge them, see `pando dead-letters ls {path}`"
+            "dead letters block the keys of all waiting messages: redrive or purge them, see `pando dead-letters ls {path}`"
         ));
     }
     let ready = mailbox

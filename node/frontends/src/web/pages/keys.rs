@@ -78,13 +78,13 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     let body = html! {
         div.head {
             h1 { (title) }
-            @if row.held_by.is_some() { (badge(PageTone::Warning, "held")) }
+            @if row.held_by.is_some() { (badge(PageTone::Warning, "blocked")) }
             @if row.bytes.is_some() { div.buttons { (PageAction::DeleteState(path.clone(), key.into()).button(visit)) } }
         }
         div.card { dl.facts {
             dt { "Mailbox" } dd { a href=(PageAddress::at("mailbox", &path)) { (path) } }
             dt { "Messages" } dd { (number(row.messages)) }
-            @if row.held_by.is_some() { dt { "Held by" } dd { (holder(&path, &row, visit)) } }
+            @if row.held_by.is_some() { dt { "Blocked by" } dd { (holder(&path, &row, visit)) } }
             @if row.bytes.is_none() { dt { "State" } dd { "This key has no state." } }
         } }
         @if let Some(bytes) = row.bytes { (message::content("State", &row.state, row.state_base64.as_deref(), bytes)) }
@@ -98,7 +98,7 @@ fn figures(summary: KeySummary) -> Markup {
             (figure("Keys with state", number(summary.states), ""))
             (figure("Size of the state", size(summary.state_bytes), ""))
             (figure("Messages behind another", number(summary.behind), ""))
-            (figure("Held by dead letters", number(summary.held), ""))
+            (figure("Blocked by dead letters", number(summary.held), ""))
         }
     }
 }
@@ -117,7 +117,7 @@ fn key_table(path: &Path, rows: &[KeyRow], visit: &PageVisit) -> Markup {
     let columns = [
         ("Key", "name"),
         ("Messages", "number"),
-        ("Held by", ""),
+        ("Blocked by", ""),
         ("Size", "number wide"),
         ("State", "text wide"),
     ];
