@@ -7,7 +7,7 @@ pub mod letters;
 use std::sync::Arc;
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_node_api::{Api, Caller, Inspection};
 use pando_protocol::ids::{ClientId, NodeName, Path};
 use pando_protocol::job::JobAction;
@@ -192,7 +192,7 @@ impl PageAction {
     }
 
     /// The button, if the user may do this. An action on dead letters takes over the filter of the current page.
-    pub fn button(&self, visit: &PageVisit) -> Markup {
+    pub fn button(&self, visit: &PageVisit) -> Html {
         let (name, label) = self.names();
         let subject = self.subject();
         let path = subject.text("path");
@@ -327,7 +327,7 @@ pub async fn submit(api: &Arc<Api>, inspection: &Inspection<'_>, visit: &PageVis
 }
 
 /// Tells the user that the last action was done.
-pub fn receipt(address: &PageAddress) -> Markup {
+pub fn receipt(address: &PageAddress) -> Html {
     let (name, counts) = address.text("done").split_once('.').unwrap_or_default();
     let (moved, refused) = counts.split_once('.').unwrap_or((counts, ""));
     let [moved, refused] = [moved, refused].map(|count| count.parse::<u64>().unwrap_or_default());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use pando_client::page::PageResponse;
 use pando_node_api::Caller;
 use pando_protocol::human;
@@ -74,7 +74,7 @@ impl PageFrame {
     }
 
     /// Every page carries this text, because a dead node cannot send it.
-    fn offline(&self) -> Markup {
+    fn offline(&self) -> Html {
         let others: Vec<_> = self.voters.iter().filter(|(name, _)| **name != self.node).collect();
         html! {
             p #other-nodes data-live {
@@ -91,7 +91,7 @@ impl PageFrame {
         }
     }
 
-    fn leaderless(&self) -> Markup {
+    fn leaderless(&self) -> Html {
         html! {
             @if let Some(view) = self.view.as_ref().filter(|view| view.leader.is_none()) {
                 p #leaderless .banner.bad role="alert" {
@@ -102,7 +102,7 @@ impl PageFrame {
         }
     }
 
-    fn footer(&self, visit: Option<&PageVisit>) -> Markup {
+    fn footer(&self, visit: Option<&PageVisit>) -> Html {
         html! {
             span {
                 "Served by " (self.node)
@@ -121,7 +121,7 @@ impl PageFrame {
     }
 }
 
-fn navigation(current: &str, problems: usize, caller: &Caller) -> Markup {
+fn navigation(current: &str, problems: usize, caller: &Caller) -> Html {
     html! {
         nav #sections data-live aria-label="Sections" {
             @for (name, address) in SECTIONS.into_iter().filter(|(name, _)| *name != "Nodes" || caller.within.is_none()) {
@@ -137,7 +137,7 @@ fn navigation(current: &str, problems: usize, caller: &Caller) -> Markup {
     }
 }
 
-fn search(visit: Option<&PageVisit>) -> Markup {
+fn search(visit: Option<&PageVisit>) -> Html {
     html! {
         form role="search" action="./search" {
             input #search type="search" name="q" value=[visit.map(|visit| visit.address.text("q"))] maxlength="1100"

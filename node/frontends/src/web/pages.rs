@@ -20,7 +20,7 @@ mod trends;
 
 use std::sync::Arc;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_node_api::Caller;
 use pando_protocol::ids::Path;
 use pando_protocol::message::{Found, Query};
@@ -56,11 +56,11 @@ pub struct PageContent {
     /// The entry of the navigation that it belongs to.
     pub section: &'static str,
     pub title: String,
-    pub body: Markup,
+    pub body: Html,
 }
 
 impl PageContent {
-    pub fn new(section: &'static str, title: impl ToString, body: Markup) -> Self {
+    pub fn new(section: &'static str, title: impl ToString, body: Html) -> Self {
         Self {
             status: 200,
             section,

@@ -1,7 +1,7 @@
 //! Draws the last hour of some series as SVG.
 //! Positions are percentages, so a plot fits any width and its text keeps its size.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_node_telemetry::trends::{SLOT_MS, SLOTS};
 use pando_protocol::{human, timestamp};
 
@@ -74,7 +74,7 @@ impl TimeAxis {
     }
 
     /// The grid and the marks, for the background of a drawing.
-    pub fn background(self, marks: &[TimeMark]) -> Markup {
+    pub fn background(self, marks: &[TimeMark]) -> Html {
         let x = |at| format!("{:.2}%", self.percent(at));
         html! {
             @for at in self.ticks() { line.grid x1=(x(at)) x2=(x(at)) y2="100%" {} }
@@ -87,7 +87,7 @@ impl TimeAxis {
     }
 
     /// The times below a drawing.
-    pub fn labels(self) -> Markup {
+    pub fn labels(self) -> Html {
         html! {
             svg.axis width="100%" height="18" aria-hidden="true" {
                 @for at in self.ticks() { text x={ (format!("{:.2}", self.percent(at))) "%" } y="13" { (clock(at)[..5]) } }
@@ -107,7 +107,7 @@ pub fn clock(at: u64) -> String {
 }
 
 impl Plot {
-    pub fn draw(&self, axis: TimeAxis, marks: &[TimeMark]) -> Markup {
+    pub fn draw(&self, axis: TimeAxis, marks: &[TimeMark]) -> Html {
         let values = || self.lines.iter().flat_map(|(_, values)| values.iter().enumerate());
         let peak = values()
             .filter_map(|(slot, value)| Some((*value.as_ref()?, std::cmp::Reverse(slot))))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_node_api::problems;
 use pando_protocol::ids::Path;
 use pando_protocol::job::JobAction;
@@ -57,7 +57,7 @@ pub fn show(survey: &StateSurvey, review: Arc<problems::ProblemList>) -> Problem
 }
 
 /// The problems of one node or member, for its own page.
-pub fn banners(subject: &str, visit: &PageVisit) -> Markup {
+pub fn banners(subject: &str, visit: &PageVisit) -> Html {
     html! {
         @for problem in visit.survey.problems().all.iter().filter(|problem| problem.subject == subject) {
             p class={ "banner " (tone(problem).class()) } { (sentence(&capitalized(&problem.summary()))) }

@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::address::PageAddress;
 
@@ -40,7 +40,7 @@ fn order(address: &PageAddress) -> (&str, bool) {
 }
 
 /// The heading of a column. With an address, clicks sort by it, reverse the order, and return to the usual order.
-pub fn heading(address: Option<&PageAddress>, title: &str, class: Option<&str>) -> Markup {
+pub fn heading(address: Option<&PageAddress>, title: &str, class: Option<&str>) -> Html {
     let Some(address) = address else {
         return html! { th scope="col" class=[class] { (title) } };
     };

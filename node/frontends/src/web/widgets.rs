@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::health::{Health, HealthLevel};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::view::NodeState;
@@ -55,16 +55,16 @@ impl PageTone {
     }
 }
 
-pub fn badge(tone: PageTone, text: &str) -> Markup {
+pub fn badge(tone: PageTone, text: &str) -> Html {
     html! { span class={ "badge " (tone.class()) } { (text) } }
 }
 
-pub fn health_badge(health: Health<'_>) -> Markup {
+pub fn health_badge(health: Health<'_>) -> Html {
     badge(PageTone::of_health(health), &health.word())
 }
 
 /// Stands for a state while there is no leader, because nobody then records that a node or a child has died.
-pub fn unknown_badge() -> Markup {
+pub fn unknown_badge() -> Html {
     badge(PageTone::Warning, "unknown")
 }
 
@@ -108,7 +108,7 @@ pub fn shortened(text: &str, bytes: usize) -> Cow<'_, str> {
 }
 
 /// A sentence of Pando, whose commands stand in backticks. It may quote a child.
-pub fn sentence(text: &str) -> Markup {
+pub fn sentence(text: &str) -> Html {
     let text = reword(&safe_text::one_line(text));
     let is_paired = text.matches('`').count().is_multiple_of(2);
     html! {
@@ -128,16 +128,16 @@ pub fn excerpt(text: &str) -> String {
 }
 
 /// Several lines from a child or a message.
-pub fn output(text: &str) -> Markup {
+pub fn output(text: &str) -> Html {
     text_box(text, false)
 }
 
 /// The standard error of a run. Its box opens at the end, where the reason for a crash usually is.
-pub fn standard_error(text: &str) -> Markup {
+pub fn standard_error(text: &str) -> Html {
     text_box(text, true)
 }
 
-fn text_box(text: &str, shows_end: bool) -> Markup {
+fn text_box(text: &str, shows_end: bool) -> Html {
     html! {
         @if !text.is_empty() {
             pre class=[shows_end.then_some("from-end")] tabindex="0" { (safe_text::lines(text.trim_end_matches('\n'), false)) }
@@ -146,7 +146,7 @@ fn text_box(text: &str, shows_end: bool) -> Markup {
 }
 
 /// The time since `at`. The script keeps it counting.
-pub fn since(at: u64) -> Markup {
+pub fn since(at: u64) -> Html {
     let full = timestamp::full(at);
     let passed = human::now().saturating_sub(at);
     html! {
@@ -156,44 +156,44 @@ pub fn since(at: u64) -> Markup {
     }
 }
 
-pub fn ago(at: u64) -> Markup {
+pub fn ago(at: u64) -> Html {
     html! { span.ago { (since(at)) " ago" } }
 }
 
 /// A time in UTC, and how long ago that was.
-pub fn when(at: u64) -> Markup {
+pub fn when(at: u64) -> Html {
     html! { (timestamp::to_second(at).replace('T', " ").replace('Z', " UTC")) ", " (ago(at)) }
 }
 
-pub fn member_link(path: &Path) -> Markup {
+pub fn member_link(path: &Path) -> Html {
     html! { a href=(PageAddress::at("tree", path)) { (path) } }
 }
 
-pub fn node_link(node: Option<&NodeName>) -> Markup {
+pub fn node_link(node: Option<&NodeName>) -> Html {
     html! { @if let Some(node) = node { a href=(PageAddress::of_node(node)) { (node) } } }
 }
 
 /// A bar beside a figure. Screen readers get only the figure.
-pub fn bar(tone: PageTone, value: u64, most: u64) -> Markup {
+pub fn bar(tone: PageTone, value: u64, most: u64) -> Html {
     html! { progress class=(tone.class()) aria-hidden="true" value=(value) max=(most.max(1)) {} }
 }
 
 /// A large figure in a row of class `figures`.
-pub fn figure(name: &str, value: impl maud::Render, remark: &str) -> Markup {
+pub fn figure(name: &str, value: impl maud::ToHtml, remark: &str) -> Html {
     html! { dl { dt { (name) } dd { (value) @if !remark.is_empty() { " " small { (remark) } } } } }
 }
 
 /// A card with a heading, and with tools beside the heading.
-pub fn card(title: &str, tools: Markup, body: Markup) -> Markup {
+pub fn card(title: &str, tools: Html, body: Html) -> Html {
     html! { section.card id=(title.to_lowercase().replace(' ', "-")) { div.head { h2 { (title) } (tools) } (body) } }
 }
 
 /// A table. Each column has a heading and its classes: `number` aligns it, and `wide` hides it on narrow screens.
 pub fn table<const N: usize>(
     columns: [(&str, &str); N],
-    rows: impl IntoIterator<Item = (String, [Markup; N])>,
+    rows: impl IntoIterator<Item = (String, [Html; N])>,
     if_empty: &str,
-) -> Markup {
+) -> Html {
     sortable_table(None, columns, rows, if_empty)
 }
 
@@ -201,11 +201,12 @@ pub fn table<const N: usize>(
 pub fn sortable_table<const N: usize>(
     address: Option<&PageAddress>,
     columns: [(&str, &str); N],
-    rows: impl IntoIterator<Item = (String, [Markup; N])>,
+    rows: impl IntoIterator<Item = (String, [Html; N])>,
     if_empty: &str,
-) -> Markup {
+) -> Html {
     let rows: Vec<_> = rows.into_iter().collect();
-    let is_used = |column: &usize| rows.iter().any(|(_, cells)| !cells[*column].0.is_empty());
+    let has_content = |cell: &Html| !cell.clone().into_string().is_empty();
+    let is_used = |column: &usize| rows.iter().any(|(_, cells)| has_content(&cells[*column]));
     let used: Vec<usize> = (0..N).filter(is_used).collect();
     let class = |column: usize| Some(columns[column].1).filter(|class| !class.is_empty());
     html! {
@@ -224,7 +225,7 @@ pub fn sortable_table<const N: usize>(
 }
 
 /// The part of a list that the address asks for, and the links to its neighbours.
-pub fn paged(address: &PageAddress, total: usize) -> (Range<usize>, Markup) {
+pub fn paged(address: &PageAddress, total: usize) -> (Range<usize>, Html) {
     let last = total.div_ceil(PAGE_ROWS).max(1);
     let page = address.text("page").parse::<usize>().unwrap_or(1).clamp(1, last);
     let range = (page - 1) * PAGE_ROWS..total.min(page * PAGE_ROWS);
@@ -245,7 +246,7 @@ pub fn paged(address: &PageAddress, total: usize) -> (Range<usize>, Markup) {
 }
 
 /// A form that filters the current page by the parameter `text`, and by any further fields.
-pub fn filter(address: &PageAddress, label: &str, fields: Markup) -> Markup {
+pub fn filter(address: &PageAddress, label: &str, fields: Html) -> Html {
     html! {
         form.filter action=(PageAddress::of(address.page())) {
             (hidden(address, &["path", "node", "sort", "error"]))
@@ -258,7 +259,7 @@ pub fn filter(address: &PageAddress, label: &str, fields: Markup) -> Markup {
 }
 
 /// Passes these parameters of the address on with a form.
-pub fn hidden(address: &PageAddress, names: &[&str]) -> Markup {
+pub fn hidden(address: &PageAddress, names: &[&str]) -> Html {
     html! {
         @for name in names {
             @if !address.exact(name).is_empty() { input type="hidden" name=(name) value=(address.exact(name)); }
@@ -266,7 +267,7 @@ pub fn hidden(address: &PageAddress, names: &[&str]) -> Markup {
     }
 }
 
-pub fn choice(address: &PageAddress, name: &str, any: &str, values: &[&str]) -> Markup {
+pub fn choice(address: &PageAddress, name: &str, any: &str, values: &[&str]) -> Html {
     html! {
         select name=(name) aria-label=(name) {
             option value="" { (any) }

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::job::JobAction;
 use pando_protocol::mail::{ErrorCounts, MessageFilter, Purgeable, Treatment};
@@ -122,7 +122,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
 }
 
 /// Says what happens to the letters that a redrive finds out of order, and offers to redrive them too.
-fn order_notice(count: u64, address: &PageAddress) -> Markup {
+fn order_notice(count: u64, address: &PageAddress) -> Html {
     html! {
         @if count > 0 && letters::may_be_out_of_order(address) {
             p.banner.bad {
@@ -147,7 +147,7 @@ fn last_errors(action: &PageAction, selected: &[u64], survey: &StateSurvey) -> R
     mail::report::last_errors(&survey.cluster, path, &among)
 }
 
-fn error_list(counts: &ErrorCounts) -> Markup {
+fn error_list(counts: &ErrorCounts) -> Html {
     html! {
         @if !counts.errors.is_empty() {
             p { "By last error:" }
@@ -160,7 +160,7 @@ fn error_list(counts: &ErrorCounts) -> Markup {
     }
 }
 
-fn size_form(title: &str, pool: &Path, size: usize, cancel: Markup, visit: &PageVisit) -> Markup {
+fn size_form(title: &str, pool: &Path, size: usize, cancel: Html, visit: &PageVisit) -> Html {
     let (one, many) = words_for_pool(&visit.survey.cluster, pool);
     html! {
         form.card.dialog action="./action" {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_node_api::problems::letter_errors::{error_of, group_of};
 use pando_protocol::mail::{DeathKind, MailboxRow};
 use pando_protocol::rejection::Rejection;
@@ -24,7 +24,7 @@ const PAYLOAD_SHOWN: usize = 80;
 /// A dead letter with its number.
 type Numbered<'a> = (u64, &'a DeadLetter);
 
-pub fn cards(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
+pub fn cards(row: &MailboxRow, visit: &PageVisit) -> Result<Html, Rejection> {
     let path = &row.path;
     let address = &visit.address;
     let letter = |number| Some((number, &**visit.survey.cluster.mailbox(path)?.dead.get(&number)?));
@@ -98,7 +98,7 @@ pub fn cards(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
 }
 
 /// Each group links to the list of its letters, whose buttons then cover exactly that group.
-fn groups(newest_first: &[Numbered<'_>], visit: &PageVisit) -> Markup {
+fn groups(newest_first: &[Numbered<'_>], visit: &PageVisit) -> Html {
     let mut groups = BTreeMap::<u32, (usize, &DeadLetter, u64)>::new();
     for (_, letter) in newest_first {
         let (count, _, first) = groups

@@ -1,6 +1,6 @@
 //! Renders the list of events, the newest first.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::rejection::Rejection;
 use pando_protocol::wording::reword_event;
@@ -44,7 +44,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
 }
 
 /// A card with the last few events.
-pub fn recent(path: Option<&Path>, node: Option<&NodeName>, visit: &PageVisit) -> Markup {
+pub fn recent(path: Option<&Path>, node: Option<&NodeName>, visit: &PageVisit) -> Html {
     let all = PageAddress::of("events")
         .with("path", path.map_or("", Path::as_str))
         .with("node", node.map_or("", NodeName::as_str));
@@ -62,7 +62,7 @@ fn about<'a>(path: Option<&Path>, node: Option<&NodeName>, visit: &'a PageVisit)
     })
 }
 
-fn list<'a>(events: impl Iterator<Item = &'a Event>) -> Markup {
+fn list<'a>(events: impl Iterator<Item = &'a Event>) -> Html {
     let rows = events.map(|event| {
         let row = report::event_row(event);
         let subject = row

@@ -1,6 +1,6 @@
 //! Renders the page of a flow, with its stages.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::ids::Path;
 use pando_protocol::mail::{FlowStage, FlowStatus, MessageStatus, Requester};
 use pando_protocol::rejection::Rejection;
@@ -13,12 +13,12 @@ use crate::web::survey::StateSurvey;
 use crate::web::widgets::{PageTone, ago, badge, card, excerpt, figure, number, sentence, table};
 
 /// The link to the flow that has begun with this id.
-pub fn link(mailbox: &Path, id: &str) -> Markup {
+pub fn link(mailbox: &Path, id: &str) -> Html {
     html! { a href=(PageAddress::at("flow", mailbox).with("id", id)) { (excerpt(id)) } }
 }
 
 /// The fact that leads from a message to its flow. It is empty if there is no flow, or if the user may not see it.
-pub fn fact(at: &Path, number: u64, survey: &StateSurvey) -> Markup {
+pub fn fact(at: &Path, number: u64, survey: &StateSurvey) -> Html {
     let cluster = &survey.cluster;
     let flow = cluster.mailbox(at).and_then(|mailbox| {
         let kept = || mailbox.results.all().get(&number).map(|result| &result.content);
@@ -92,7 +92,7 @@ pub fn has_page(path: &Path, first: &MessageStatus, survey: &StateSurvey) -> boo
     mailbox.is_some_and(|mailbox| mailbox.content_of(first.number).is_some())
 }
 
-fn stages(stages: &[FlowStage], survey: &StateSurvey) -> Markup {
+fn stages(stages: &[FlowStage], survey: &StateSurvey) -> Html {
     let rows = stages.iter().map(|stage| {
         let counts = [stage.waiting, stage.running, stage.done, stage.dead, stage.removed];
         let [waiting, running, done, dead, removed] = counts.map(|count| html! { (number(count)) });
@@ -117,7 +117,7 @@ fn stages(stages: &[FlowStage], survey: &StateSurvey) -> Markup {
 }
 
 /// A flow may reach mailboxes that are gone, or that the user may not see. Those get no link.
-fn mailbox_link(path: &Path, survey: &StateSurvey) -> Markup {
+fn mailbox_link(path: &Path, survey: &StateSurvey) -> Html {
     let is_there = survey.shows(path) && survey.cluster.mailbox(path).is_some();
     html! { @if is_there { a href=(PageAddress::at("mailbox", path)) { (path) } } @else { (path) } }
 }

@@ -1,6 +1,6 @@
 //! Renders the part of a child's page that only jobs have.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::ids::Path;
 use pando_protocol::job::{JobAction, JobRow};
 use pando_supervision::cluster::Member;
@@ -39,7 +39,7 @@ pub fn actions(job: &JobRow, visit: &PageVisit) -> Vec<PageAction> {
     [run, pause, stop].into_iter().flatten().collect()
 }
 
-pub fn figures(job: &JobRow) -> Markup {
+pub fn figures(job: &JobRow) -> Html {
     html! {
         @if let Some(next) = job.next && !job.paused && !job.stopped { (figure("Next run", moment(next), "")) }
         (figure("Last success", job.last_success.map_or_else(|| html! { "never" }, ago), ""))

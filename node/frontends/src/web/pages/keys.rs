@@ -1,6 +1,6 @@
 //! Renders the keys of a mailbox, and the page of one key with its state.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::ids::Path;
 use pando_protocol::keyed::{KeyRow, KeySummary, Marks};
 use pando_protocol::mail::Headers;
@@ -14,17 +14,17 @@ use crate::web::address::PageAddress;
 use crate::web::widgets::{PAGE_ROWS, PageTone, badge, card, excerpt, figure, number, size, table};
 
 /// The link to a key. It is empty for a message without one.
-pub fn link(mailbox: &Path, key: Option<&str>) -> Markup {
+pub fn link(mailbox: &Path, key: Option<&str>) -> Html {
     html! { @if let Some(key) = key { a href=(PageAddress::at("key", mailbox).with("key", key)) { (excerpt(key)) } } }
 }
 
 /// The link to the key in the headers of a row.
-pub fn link_of(mailbox: &Path, headers: &Headers) -> Markup {
+pub fn link_of(mailbox: &Path, headers: &Headers) -> Html {
     link(mailbox, Marks::take_from(&mut headers.clone()).key.as_deref())
 }
 
 /// The first keys, for the page of a mailbox. It is empty if the mailbox has none.
-pub fn first(path: &Path, visit: &PageVisit) -> Result<Markup, Rejection> {
+pub fn first(path: &Path, visit: &PageVisit) -> Result<Html, Rejection> {
     let (rows, _) = report::keys(&visit.survey.cluster, path, "", SHOWN as u32, false)?;
     let all = html! { a href=(PageAddress::at("keys", path)) { "All keys" } };
     Ok(html! { @if !rows.is_empty() { (card("Keys", all, key_table(path, &rows, visit))) } })
@@ -92,7 +92,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     Ok(PageContent::new("Mailboxes", title, body))
 }
 
-fn figures(summary: KeySummary) -> Markup {
+fn figures(summary: KeySummary) -> Html {
     html! {
         div.figures {
             (figure("Keys with state", number(summary.states), ""))
@@ -103,7 +103,7 @@ fn figures(summary: KeySummary) -> Markup {
     }
 }
 
-fn key_table(path: &Path, rows: &[KeyRow], visit: &PageVisit) -> Markup {
+fn key_table(path: &Path, rows: &[KeyRow], visit: &PageVisit) -> Html {
     let rows = rows.iter().map(|row| {
         let cells = [
             link(path, Some(&row.key)),
@@ -129,7 +129,7 @@ fn key_table(path: &Path, rows: &[KeyRow], visit: &PageVisit) -> Markup {
 }
 
 /// The link to the dead letter that holds a key.
-fn holder(path: &Path, row: &KeyRow, visit: &PageVisit) -> Markup {
+fn holder(path: &Path, row: &KeyRow, visit: &PageVisit) -> Html {
     let link = |id: &str| Some(message::link(path, visit.survey.cluster.mailbox(path)?.find(id)?, id));
     row.held_by.as_deref().and_then(link).unwrap_or_default()
 }

@@ -1,6 +1,6 @@
 //! Renders the lines that children wrote: the newest ones live, and the stored ones by a search.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::logs::CONTINUES_MARK;
 use pando_protocol::message::{Item, LogLine};
 use pando_protocol::rejection::Rejection;
@@ -57,7 +57,7 @@ pub fn stored_page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     Ok(PageContent::new("Trees", format!("Stored log of {path}"), body))
 }
 
-pub fn lines(visit: &PageVisit) -> Markup {
+pub fn lines(visit: &PageVisit) -> Html {
     let text = visit.address.text("text").to_lowercase();
     let matches = |item: &Item| !matches!(item, Item::Log(line) if !line.line.to_lowercase().contains(&text));
     let items: Vec<_> = visit
@@ -92,7 +92,7 @@ pub fn lines(visit: &PageVisit) -> Markup {
     card("Log", tools, body)
 }
 
-fn entry(line: &LogLine, now: u64) -> Markup {
+fn entry(line: &LogLine, now: u64) -> Html {
     html! {
         span {
             (timestamp::short(u64::try_from(line.at.as_millis()).unwrap_or_default(), now)) " "

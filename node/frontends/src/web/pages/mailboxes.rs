@@ -1,6 +1,6 @@
 //! Renders the list of mailboxes, and the page of one.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_node_api::problems::blockage;
 use pando_node_api::problems::letter_errors::error_of_attempt;
 use pando_protocol::health::HealthLevel;
@@ -146,11 +146,11 @@ fn state(row: &MailboxRow, visit: &PageVisit) -> (PageTone, String) {
     }
 }
 
-fn oldest(row: &MailboxRow, visit: &PageVisit) -> Markup {
+fn oldest(row: &MailboxRow, visit: &PageVisit) -> Html {
     html! { @if let Some(age) = row.oldest_ms { (since(visit.survey.wall.saturating_sub(age))) } }
 }
 
-fn tenants(row: &MailboxRow) -> Markup {
+fn tenants(row: &MailboxRow) -> Html {
     let rows = row.tenants.iter().enumerate().map(|(place, tenant)| {
         let name = match &tenant.name {
             Some(name) => html! { (excerpt(name)) },
@@ -168,7 +168,7 @@ fn tenants(row: &MailboxRow) -> Markup {
     card("Tenants", remark, table(columns, rows, "No message names a tenant."))
 }
 
-fn queue(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
+fn queue(row: &MailboxRow, visit: &PageVisit) -> Result<Html, Rejection> {
     let first = report::messages(
         &visit.survey.cluster,
         &row.path,
@@ -222,7 +222,7 @@ fn queue(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
     ))
 }
 
-fn workers(row: &MailboxRow, visit: &PageVisit) -> Markup {
+fn workers(row: &MailboxRow, visit: &PageVisit) -> Html {
     let mut workers: Vec<_> = row.workers.iter().collect();
     workers.sort_by_key(|worker| (!worker.sick, worker.is_asleep(), worker.node.is_some()));
     let rows = workers.iter().take(SHOWN).map(|worker| {

@@ -1,6 +1,6 @@
 //! Renders the page of one tree, supervisor or child.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::ids::Path;
 use pando_protocol::live::LiveRun;
 use pando_protocol::rejection::Rejection;
@@ -41,7 +41,7 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     Ok(PageContent::new("Trees", &path, body))
 }
 
-fn breadcrumbs(path: &Path) -> Markup {
+fn breadcrumbs(path: &Path) -> Html {
     let above: Vec<Path> = std::iter::successors(path.parent(), Path::parent).collect();
     html! {
         @for parent in above.iter().rev() {
@@ -51,7 +51,7 @@ fn breadcrumbs(path: &Path) -> Markup {
     }
 }
 
-fn buttons(row: &TreeRow, visit: &PageVisit) -> Markup {
+fn buttons(row: &TreeRow, visit: &PageVisit) -> Html {
     let path = &row.path;
     let cluster = &visit.survey.cluster;
     let is_parent_up = path
@@ -96,7 +96,7 @@ fn offers_revert(path: &Path, cluster: &Cluster) -> bool {
 }
 
 /// The services at and below a member, or that of a worker's pool.
-fn services(path: &Path, visit: &PageVisit) -> Markup {
+fn services(path: &Path, visit: &PageVisit) -> Html {
     let rows = Vec::from_iter(
         report::services::declared(&visit.survey.cluster)
             .filter(|service| service.path.is_within(path) || path.is_within(&service.path))
@@ -113,7 +113,7 @@ fn services(path: &Path, visit: &PageVisit) -> Markup {
     }
 }
 
-fn figures(row: &TreeRow, visit: &PageVisit) -> Markup {
+fn figures(row: &TreeRow, visit: &PageVisit) -> Html {
     html! {
         div.figures {
             (figure("State", trees::state(row, visit), ""))
@@ -137,7 +137,7 @@ fn figures(row: &TreeRow, visit: &PageVisit) -> Markup {
     }
 }
 
-fn explanation_card(explanation: &Explanation, visit: &PageVisit) -> Markup {
+fn explanation_card(explanation: &Explanation, visit: &PageVisit) -> Html {
     let Explanation {
         row,
         now,
@@ -173,7 +173,7 @@ fn explanation_card(explanation: &Explanation, visit: &PageVisit) -> Markup {
     card("Explanation", html! {}, facts)
 }
 
-fn history(path: &Path, visit: &PageVisit) -> Markup {
+fn history(path: &Path, visit: &PageVisit) -> Html {
     let rows = report::history_within(&visit.survey.cluster, path).unwrap_or_default();
     let shown = if visit.address.text("history") == "all" {
         rows.len()
@@ -194,7 +194,7 @@ fn history(path: &Path, visit: &PageVisit) -> Markup {
     }
 }
 
-fn ending(row: &HistoryRow, shown: &Path) -> Markup {
+fn ending(row: &HistoryRow, shown: &Path) -> Html {
     html! {
         li.bad[row.charged] data-key={ (row.cause.path) " " (row.first) } {
             p {

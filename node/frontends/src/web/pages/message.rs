@@ -1,6 +1,6 @@
 //! Renders the page of one message or dead letter, with its attempts.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::ids::Path;
 use pando_protocol::keyed::Marks;
 use pando_protocol::mail::{AttemptRow, Headers, MessageStage, MessageStatus, Payload, Requester, Shown, Treatment};
@@ -21,12 +21,12 @@ use crate::web::widgets::{
 const PAYLOAD_BYTES: usize = 64 << 10;
 
 /// Links use the number, because a sender may use an id again.
-pub fn link(mailbox: &Path, number: u64, id: &str) -> Markup {
+pub fn link(mailbox: &Path, number: u64, id: &str) -> Html {
     html! { a href=(PageAddress::at("message", mailbox).with("number", number)) { (excerpt(id)) } }
 }
 
 /// The buttons of a message that waits. A message that a worker holds has none.
-pub fn buttons(path: &Path, number: u64, visit: &PageVisit) -> Markup {
+pub fn buttons(path: &Path, number: u64, visit: &PageVisit) -> Html {
     let mailbox = visit.survey.cluster.mailbox(path);
     let message = mailbox.and_then(|mailbox| mailbox.messages.get(number));
     let action = |treatment| PageAction::Message(path.clone(), number, treatment);
@@ -121,7 +121,7 @@ pub fn has_result_page(status: &MessageStatus) -> bool {
     matches!(status.stage, MessageStage::Done | MessageStage::Cancelled) && status.payload.is_some()
 }
 
-pub fn stage_badge(stage: MessageStage) -> Markup {
+pub fn stage_badge(stage: MessageStage) -> Html {
     let tone = match stage {
         MessageStage::Done => PageTone::Good,
         MessageStage::Dead => PageTone::Bad,
@@ -130,7 +130,7 @@ pub fn stage_badge(stage: MessageStage) -> Markup {
     badge(tone, stage.as_str())
 }
 
-fn result_page(path: &Path, status: &MessageStatus, mailbox: &Markup) -> PageContent {
+fn result_page(path: &Path, status: &MessageStatus, mailbox: &Html) -> PageContent {
     let title = format!("Message {}", excerpt(&status.id));
     let body = html! {
         div.head { h1 { (title) } (stage_badge(status.stage)) }
@@ -152,7 +152,7 @@ fn result_page(path: &Path, status: &MessageStatus, mailbox: &Markup) -> PageCon
     PageContent::new("Mailboxes", title, body)
 }
 
-fn marked(mailbox: &Path, marks: &Marks) -> Markup {
+fn marked(mailbox: &Path, marks: &Marks) -> Html {
     html! {
         @if marks.key.is_some() { dt { "Key" } dd { (keys::link(mailbox, marks.key.as_deref())) } }
         (tenant(marks.tenant.as_deref()))
@@ -160,11 +160,11 @@ fn marked(mailbox: &Path, marks: &Marks) -> Markup {
     }
 }
 
-pub fn tenant(name: Option<&str>) -> Markup {
+pub fn tenant(name: Option<&str>) -> Html {
     html! { @if let Some(name) = name { dt { "Tenant" } dd { (excerpt(name)) } } }
 }
 
-pub fn bytes_card(title: &str, payload: &Payload) -> Markup {
+pub fn bytes_card(title: &str, payload: &Payload) -> Html {
     let bytes = payload.len() as u64;
     match payload.shown() {
         Shown::Text(text) => content(title, &text, None, bytes),
@@ -172,7 +172,7 @@ pub fn bytes_card(title: &str, payload: &Payload) -> Markup {
     }
 }
 
-fn headers(headers: &Headers) -> Markup {
+fn headers(headers: &Headers) -> Html {
     html! {
         @for (name, value) in headers {
             dt { "Header" } dd { samp { (safe_text::one_line(name)) ": " (safe_text::one_line(value)) } }
@@ -181,7 +181,7 @@ fn headers(headers: &Headers) -> Markup {
 }
 
 /// A card with a payload or a state.
-pub fn content(title: &str, text: &str, base64: Option<&str>, bytes: u64) -> Markup {
+pub fn content(title: &str, text: &str, base64: Option<&str>, bytes: u64) -> Html {
     let shown = base64.unwrap_or(text);
     let remark = html! {
         span.muted {
@@ -240,7 +240,7 @@ fn indented_json(text: &str) -> Option<String> {
     Some(result)
 }
 
-fn attempts(attempts: &[AttemptRow], left_out: u32) -> Markup {
+fn attempts(attempts: &[AttemptRow], left_out: u32) -> Html {
     let remark =
         html! { @if left_out > 0 { span.muted { (counted(left_out, "more is", "more are")) " no longer kept" } } };
     let list = html! {

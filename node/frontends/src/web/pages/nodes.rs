@@ -1,6 +1,6 @@
 //! Renders the list of nodes, and the page of one.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::message::Found;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::view::{ClusterRow, NodeRow};
@@ -139,18 +139,18 @@ pub fn page(visit: &PageVisit) -> Result<PageContent, Rejection> {
     Ok(PageContent::new("Nodes", format!("Node {}", row.name), body))
 }
 
-pub fn state(row: &NodeRow, survey: &StateSurvey) -> Markup {
+pub fn state(row: &NodeRow, survey: &StateSurvey) -> Html {
     if survey.leader.is_none() {
         return unknown_badge();
     }
     badge(PageTone::of_node(row.state), &variant_name(row.state))
 }
 
-fn labels(row: &NodeRow) -> Markup {
+fn labels(row: &NodeRow) -> Html {
     html! { @for label in &row.labels { span.chip { (label) } " " } }
 }
 
-fn button(row: &NodeRow, visit: &PageVisit) -> Markup {
+fn button(row: &NodeRow, visit: &PageVisit) -> Html {
     let is_drained = visit
         .survey
         .cluster

@@ -1,6 +1,6 @@
 //! Renders the first page of the dashboard. It lists the problems of the cluster with their causes and remedies.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::view::{NodeState, TreeRow};
 
 use super::{PageContent, PageVisit, events, trees};
@@ -63,7 +63,7 @@ pub fn page(visit: &PageVisit) -> PageContent {
     PageContent::new("Overview", "Overview", body)
 }
 
-fn totals(roots: &[&TreeRow], visit: &PageVisit) -> Markup {
+fn totals(roots: &[&TreeRow], visit: &PageVisit) -> Html {
     let nodes = visit.survey.nodes();
     let mailboxes = visit.survey.mailboxes();
     let (ready, configured) = roots
@@ -83,7 +83,7 @@ fn totals(roots: &[&TreeRow], visit: &PageVisit) -> Markup {
     }
 }
 
-fn entry(problem: &ProblemCard, visit: &PageVisit) -> Markup {
+fn entry(problem: &ProblemCard, visit: &PageVisit) -> Html {
     let ProblemCard {
         tone,
         label,

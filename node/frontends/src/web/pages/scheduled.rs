@@ -1,6 +1,6 @@
 //! Renders the cron schedules and the scheduled messages on the page of a mailbox.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::mail::MailboxRow;
 use pando_protocol::rejection::Rejection;
 use pando_protocol::timestamp;
@@ -10,7 +10,7 @@ use super::mailboxes::SHOWN;
 use super::{PageVisit, keys, message};
 use crate::web::widgets::{ago, card, excerpt, number, sentence, table};
 
-pub fn schedules(row: &MailboxRow) -> Markup {
+pub fn schedules(row: &MailboxRow) -> Html {
     let mut schedules: Vec<_> = row.schedules.iter().enumerate().collect();
     schedules.sort_by_key(|(_, one)| (one.problem.is_none(), one.next));
     let rows = schedules.into_iter().take(SHOWN).map(|(index, one)| {
@@ -39,7 +39,7 @@ pub fn schedules(row: &MailboxRow) -> Markup {
     )
 }
 
-pub fn messages(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection> {
+pub fn messages(row: &MailboxRow, visit: &PageVisit) -> Result<Html, Rejection> {
     let page = Page {
         after: 0,
         limit: SHOWN as u32,
@@ -77,12 +77,12 @@ pub fn messages(row: &MailboxRow, visit: &PageVisit) -> Result<Markup, Rejection
 }
 
 /// A point in time, to the second.
-pub fn moment(at: u64) -> Markup {
+pub fn moment(at: u64) -> Html {
     let full = timestamp::full(at);
     let shown = full.split('.').next().unwrap_or_default().replace('T', " ");
     html! { time.moment datetime=(full) { (shown) " UTC" } }
 }
 
-fn first_of(count: u64) -> Markup {
+fn first_of(count: u64) -> Html {
     html! { @if count > SHOWN as u64 { span.muted { "The next " (SHOWN) " of " (number(count)) } } }
 }

@@ -1,6 +1,6 @@
 //! Finds paths, nodes, message ids, flows, incarnations and process ids.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::fixed_texts::names_incarnation;
 use pando_protocol::ids::Incarnation;
 use pando_protocol::mail::Requester;
@@ -14,7 +14,7 @@ use crate::web::survey::StateSurvey;
 use crate::web::widgets::{PAGE_ROWS, PageTone, badge, excerpt, health_badge, member_link, node_link, table};
 
 /// A link, what kind of thing it leads to, and the state of that.
-type SearchHit = [Markup; 3];
+type SearchHit = [Html; 3];
 
 pub fn page(visit: &PageVisit) -> PageContent {
     let survey = &*visit.survey;

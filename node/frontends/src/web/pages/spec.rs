@@ -1,6 +1,6 @@
 //! Renders the spec of a tree, its earlier specs, and what a revert would change.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::ids::Path;
 use pando_protocol::message::Difference;
 use pando_protocol::rejection::Rejection;
@@ -52,7 +52,7 @@ fn hidden(mut spec: TreeSpec) -> TreeSpec {
     spec
 }
 
-fn revert(root: &Path, number: u64, visit: &PageVisit) -> Result<Markup, Rejection> {
+fn revert(root: &Path, number: u64, visit: &PageVisit) -> Result<Html, Rejection> {
     let cluster = &visit.survey.cluster;
     let title = format!("What a revert to spec {number} would change");
     let target = report::kept_spec(cluster, &root.tree(), Some(number))?;
@@ -95,12 +95,12 @@ fn revert(root: &Path, number: u64, visit: &PageVisit) -> Result<Markup, Rejecti
     Ok(card(&title, PageAction::Revert(root.clone()).button(visit), body))
 }
 
-fn changed_value(ChangedValue { key, old, new, .. }: &ChangedValue) -> Markup {
+fn changed_value(ChangedValue { key, old, new, .. }: &ChangedValue) -> Html {
     let [old, new] = [old, new].map(|value| excerpt(value.as_deref().unwrap_or("(not set)")));
     html! { p.change { samp { (excerpt(key)) ": " del { (old) } " → " ins { (new) } } } }
 }
 
-fn list(root: &Path, kept: &[SpecRow]) -> Markup {
+fn list(root: &Path, kept: &[SpecRow]) -> Html {
     let rows = kept.iter().rev().map(|row| {
         let link = html! { a href=(PageAddress::at("spec", root).with("spec", row.number)) { "Spec " (row.number) } };
         let state = html! {

@@ -4,7 +4,7 @@ mod runs;
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::ids::{NodeName, Path};
 use pando_protocol::rejection::Rejection;
 use pando_supervision::EventKind;
@@ -104,7 +104,7 @@ fn marks(path: &Path, visit: &PageVisit) -> Vec<TimeMark> {
     marks.into_iter().rev().take(20).rev().collect()
 }
 
-fn draw_lane(rows: &[Row], top: &Path, axis: TimeAxis, marks: &[TimeMark]) -> Markup {
+fn draw_lane(rows: &[Row], top: &Path, axis: TimeAxis, marks: &[TimeMark]) -> Html {
     let node = &rows[0].0.0;
     html! {
         section.lane data-key=(node) {
@@ -126,7 +126,7 @@ fn draw_lane(rows: &[Row], top: &Path, axis: TimeAxis, marks: &[TimeMark]) -> Ma
 }
 
 /// The end of a run has a tick, so that a run of a few milliseconds shows too.
-fn draw_bar(bar: &RunBar, axis: TimeAxis) -> Markup {
+fn draw_bar(bar: &RunBar, axis: TimeAxis) -> Html {
     let from = axis.percent(bar.start.unwrap_or(0));
     let to = axis.percent(bar.ending.as_ref().map_or(axis.end, |end| end.at));
     let percent = |value: f64| format!("{value:.2}%");
@@ -143,7 +143,7 @@ fn draw_bar(bar: &RunBar, axis: TimeAxis) -> Markup {
 }
 
 /// Endings of one child in a row count as one if they are of the same kind, so that a crash loop hides no others.
-fn endings(rows: &[Row]) -> Markup {
+fn endings(rows: &[Row]) -> Html {
     let mut newest = BTreeMap::<_, (&Ending, usize)>::new();
     for ((node, path), bars) in rows {
         for series in bars.chunk_by(|one, other| one.tone() == other.tone()) {

@@ -1,6 +1,6 @@
 //! Renders tables of members. The server filters and folds all rows, and only then cuts out a page.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_protocol::ids::Path;
 use pando_protocol::live::LiveRun;
 use pando_protocol::message::Found;
@@ -24,7 +24,7 @@ pub fn page(visit: &PageVisit) -> PageContent {
 }
 
 /// A card with these rows. `top` is the depth of the outermost ones, or `None` if they do not form a tree.
-pub fn members(mut rows: Vec<&TreeRow>, top: Option<usize>, if_empty: &str, visit: &PageVisit) -> Markup {
+pub fn members(mut rows: Vec<&TreeRow>, top: Option<usize>, if_empty: &str, visit: &PageVisit) -> Html {
     let address = &visit.address;
     let text = address.text("text").to_lowercase();
     let only_problems = address.text("show") == "problems";
@@ -89,7 +89,7 @@ pub fn members(mut rows: Vec<&TreeRow>, top: Option<usize>, if_empty: &str, visi
     card("Children", tools, html! { (table) (pager) })
 }
 
-fn cells(row: &TreeRow, top: Option<usize>, folded: Option<usize>, visit: &PageVisit) -> [Markup; 9] {
+fn cells(row: &TreeRow, top: Option<usize>, folded: Option<usize>, visit: &PageVisit) -> [Html; 9] {
     let path = &row.path;
     let is_supervisor = row.kind == Kind::Supervisor;
     let live = live(row, visit);
@@ -134,7 +134,7 @@ fn cells(row: &TreeRow, top: Option<usize>, folded: Option<usize>, visit: &PageV
     ]
 }
 
-pub fn health(row: &TreeRow, visit: &PageVisit) -> Markup {
+pub fn health(row: &TreeRow, visit: &PageVisit) -> Html {
     health_badge(visit.survey.health(row))
 }
 
@@ -152,7 +152,7 @@ pub fn state(row: &TreeRow, visit: &PageVisit) -> String {
     variant_name(row.state)
 }
 
-pub fn readiness(row: &TreeRow, visit: &PageVisit) -> Markup {
+pub fn readiness(row: &TreeRow, visit: &PageVisit) -> Html {
     if visit.survey.leader.is_none() {
         return html! { "? of " (number(row.configured)) };
     }
@@ -170,7 +170,7 @@ pub fn readiness(row: &TreeRow, visit: &PageVisit) -> Markup {
     }
 }
 
-pub fn uptime(row: &TreeRow, visit: &PageVisit) -> Markup {
+pub fn uptime(row: &TreeRow, visit: &PageVisit) -> Html {
     html! { @if let Some(uptime) = row.uptime_ms { (since(visit.survey.wall.saturating_sub(uptime))) } }
 }
 
@@ -186,7 +186,7 @@ pub fn live<'a>(row: &TreeRow, visit: &'a PageVisit) -> Option<&'a LiveRun> {
 }
 
 /// A figure such as "Nodes up 2 of 3". Only a leader knows the first number.
-pub fn share(name: &str, part: usize, all: usize, visit: &PageVisit) -> Markup {
+pub fn share(name: &str, part: usize, all: usize, visit: &PageVisit) -> Html {
     let part = if visit.survey.leader.is_some() {
         number(part)
     } else {

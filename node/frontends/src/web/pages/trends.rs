@@ -1,6 +1,6 @@
 //! Renders the card with the plots of a mailbox, a member or a node.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pando_node_telemetry::trends::{MOST_SERIES, Mark, Metric, SLOT_MS};
 use pando_protocol::ids::{NodeName, Path};
 
@@ -38,7 +38,7 @@ const OF_NODE: &[PlotPlan] = &[
     ("Connections", Unit::Count, &[(Metric::Connections, "")]),
 ];
 
-pub fn of_mailbox(path: &Path, survey: &StateSurvey) -> Markup {
+pub fn of_mailbox(path: &Path, survey: &StateSurvey) -> Html {
     let mut plans = OF_MAILBOX.to_vec();
     if survey.cluster.awake_workers(path).is_some() {
         plans.insert(1, AWAKE_WORKERS);
@@ -47,13 +47,13 @@ pub fn of_mailbox(path: &Path, survey: &StateSurvey) -> Markup {
 }
 
 /// The plots of a supervisor show the sum of all members below it.
-pub fn of_member(path: &Path, survey: &StateSurvey) -> Markup {
+pub fn of_member(path: &Path, survey: &StateSurvey) -> Html {
     plots(OF_MEMBER, Some(path), survey, |own, _| {
         own.is_some_and(|own| own.is_within(path))
     })
 }
 
-pub fn of_node(node: &NodeName, survey: &StateSurvey) -> Markup {
+pub fn of_node(node: &NodeName, survey: &StateSurvey) -> Html {
     plots(OF_NODE, None, survey, |_, own| own == Some(node))
 }
 
@@ -76,7 +76,7 @@ pub fn marks(path: Option<&Path>, survey: &StateSurvey) -> Vec<TimeMark> {
 }
 
 /// Names the newest marks, because a phone shows no tooltips.
-pub fn legend(marks: &[TimeMark], axis: TimeAxis) -> Markup {
+pub fn legend(marks: &[TimeMark], axis: TimeAxis) -> Html {
     let shown = marks
         .iter()
         .skip(marks.len().saturating_sub(MARKS_NAMED))
@@ -89,7 +89,7 @@ fn plots(
     path: Option<&Path>,
     survey: &StateSurvey,
     is_chosen: impl Fn(Option<&Path>, Option<&NodeName>) -> bool,
-) -> Markup {
+) -> Html {
     let marks = marks(path, survey);
     let record = survey.trends.read();
     // The present slot is shown once it is complete.
