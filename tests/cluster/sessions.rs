@@ -170,6 +170,8 @@ async fn link(
             .map_err(|error| error.to_string())
     };
     let (mut session, mut told) = open(Channel::Session).await?;
+    let build = RunnerMessage::Build(pando_node_host::builds::own(pando_supervision::RULES));
+    session.send(&build).await.map_err(|error| error.to_string())?;
     let (mut lease, mut answered) = open(Channel::Lease).await?;
     loop {
         let heard = tokio::select! {
