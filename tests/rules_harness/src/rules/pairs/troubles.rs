@@ -59,7 +59,8 @@ impl Trouble {
         Self::FullNodes,
     ];
 
-    pub(super) fn length(self) -> Duration {
+    /// How long the trouble lasts.
+    pub fn length(self) -> Duration {
         Duration::from_secs(match self {
             Self::ShortOutage => 8,
             Self::LongOutage | Self::BreakingMessage => 300,
