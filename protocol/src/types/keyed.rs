@@ -211,6 +211,6 @@ pub struct KeySummary {
     pub state_bytes: u64,
     /// The messages that wait behind another message of their key.
     pub behind: u64,
-    /// The keys that dead letters hold.
+    /// The keys that dead letters block.
     pub held: u64,
 }

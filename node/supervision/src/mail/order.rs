@@ -23,7 +23,7 @@ impl<'m> LetterOrder<'m> {
         }
     }
 
-    /// Whether a later message of the letter's key has succeeded, or would run before it. A letter that holds its key
+    /// Whether a later message of the letter's key has succeeded, or would run before it. A letter that blocks its key
     /// runs before the messages that wait for it.
     pub fn is_out_of_order(&mut self, number: u64) -> bool {
         let Mailbox { dead, keys, .. } = self.mailbox;

@@ -95,7 +95,7 @@ kinds! {
     Backlog = "backlog",
     /// A mailbox pauses, because its results have overfilled a mailbox.
     TargetOverfull = "target_overfull",
-    /// Dead letters hold keys.
+    /// Dead letters block keys.
     KeysHeld = "keys_held",
     /// A mailbox has dead letters.
     DeadLetters = "dead_letters",

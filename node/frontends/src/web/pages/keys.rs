@@ -128,7 +128,7 @@ fn key_table(path: &Path, rows: &[KeyRow], visit: &PageVisit) -> Html {
     )
 }
 
-/// The link to the dead letter that holds a key.
+/// The link to the dead letter that blocks a key.
 fn holder(path: &Path, row: &KeyRow, visit: &PageVisit) -> Html {
     let link = |id: &str| Some(message::link(path, visit.survey.cluster.mailbox(path)?.find(id)?, id));
     row.held_by.as_deref().and_then(link).unwrap_or_default()
