@@ -418,6 +418,23 @@ async fn a_hung_guard_does_not_block_the_shutdown_of_its_node() {
 }
 
 #[tokio::test]
+async fn an_event_after_the_end_of_the_runner_does_not_turn_a_shutdown_into_a_death() {
+    let mut node = Node::launch().await;
+    let stopped = node.data.path().join("stopped");
+    let script = format!("trap 'touch {stopped:?}; exit' TERM; echo up; while :; do sleep 0.01; done");
+    let mut polite = sh(&script);
+    polite.shutdown = Shutdown::Grace(LIMIT);
+    node.start(1, &polite);
+    node.wait_for_line("up").await;
+    node.events.close();
+    node.start_at("/shop/other", 2, &sh("true"));
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    node.children.shutdown(LIMIT).await;
+    assert!(stopped.exists(), "the child was killed without its stop signal");
+    assert!(node.left().is_empty());
+}
+
+#[tokio::test]
 async fn if_the_node_dies_all_children_are_killed_before_the_data_folder_is_unlocked() {
     let mut node = Node::launch().await;
     node.start(

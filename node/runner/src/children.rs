@@ -54,7 +54,7 @@ use pando_node_host::disk::Disk;
 use pando_node_host::handover::InheritedDescriptors;
 use pando_node_telemetry::traces::Traces;
 use pando_protocol::ids::NodeName;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 pub use self::board::{RunBoard, RunFigures};
 pub use self::confining::Confining;
@@ -179,8 +179,8 @@ pub enum ChildrenError {
 /// A handle that starts and stops children. Its queue of orders is unbounded, but cannot grow far: each run causes only
 /// a few orders, and a lease renewal replaces one that still waits for the guard.
 ///
-/// If the last handle or the receiver of events is dropped without [`ChildProcesses::shutdown`], the guard acts as if
-/// the node had died. It kills all children and reports that death to the cluster.
+/// If the last handle is dropped without [`ChildProcesses::shutdown`], the guard acts as if the node had died. It kills
+/// all children and reports that death to the cluster.
 #[derive(Debug, Clone)]
 pub struct ChildProcesses {
     orders: mpsc::UnboundedSender<ChildOrder>,
@@ -226,14 +226,14 @@ impl ChildProcesses {
     /// cluster. Returns when the runs and the guard are gone. If that takes much longer than the grace period, this
     /// kills the guard and all its runs.
     pub async fn shutdown(&self, grace: Duration) {
-        let (reply, mut done) = oneshot::channel();
-        self.order(ChildOrder::Shutdown { grace, reply });
-        // Wait for the shutdown, and kill the guard if it takes too long. An error from `done` needs no handling: it
-        // means that the guard has died, and then all children were killed already.
-        if tokio::time::timeout(grace + SHUTDOWN_MARGIN, &mut done).await.is_err() {
+        self.order(ChildOrder::Shutdown { grace });
+        // The driver closes its queue when the runs and the guard are gone, also if the guard has died. A reply would not
+        // be safe: an order that is sent while the queue closes may stay in it, together with the sender of its reply.
+        let ended = tokio::time::timeout(grace + SHUTDOWN_MARGIN, self.orders.closed());
+        if ended.await.is_err() {
             tracing::error!("the guard does not exit: killing it and all children on this node");
             self.order(ChildOrder::KillGuard);
-            let _ = done.await;
+            self.orders.closed().await;
         }
     }
 }

@@ -85,8 +85,6 @@ pub enum ChildOrder {
     Shutdown {
         /// The longest grace period that any run gets.
         grace: Duration,
-        /// Gets a reply when all runs and the guard are gone.
-        reply: oneshot::Sender<()>,
     },
     /// Ends the supervision of all runs for a handover, unless one of them is starting or ending at this moment.
     Freeze(crate::children::FreezeReply),

@@ -12,7 +12,7 @@ use pando_node_guard::messages::{Configuration, FromGuard, ToGuard};
 use pando_node_guard::socket::{self, Parcel};
 use pando_node_host::threads::DiskThreads;
 use pando_protocol::ids::Incarnation;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 pub use self::handover::{FreezeReply, FrozenChildren, SavedChildren};
@@ -61,7 +61,7 @@ pub struct ChildDriver {
     reloads: Reloads,
     outbox: GuardQueue,
     configuration: Configuration,
-    leaving: Vec<oneshot::Sender<()>>,
+    is_leaving: bool,
     /// The fences that were ordered with the last input.
     fences: Vec<FenceScope>,
     left: bool,
@@ -113,7 +113,7 @@ impl ChildDriver {
             lock: Some(options.lock),
             outbox: GuardQueue::default(),
             configuration,
-            leaving: Vec::new(),
+            is_leaving: false,
             fences: Vec::new(),
             left: false,
             killed_guard: false,
@@ -150,9 +150,6 @@ impl ChildDriver {
             DriverEnd::Goes => {
                 self.guard.ended().await;
                 drop(self.lock.take());
-                for done in self.leaving.drain(..) {
-                    let _ = done.send(());
-                }
             }
             DriverEnd::Frozen(reply) => self.freeze(reply),
             DriverEnd::GuardGone => self.lose_guard().await,
@@ -232,17 +229,16 @@ impl ChildDriver {
                 }
                 self.handle_order(order);
             }
-            // The receiver of events was dropped during a shutdown. Discard the events and go on, so that the remaining
-            // runs still get their grace period.
-            DriverInput::NobodyListens if !self.leaving.is_empty() => self.table.events.clear(),
-            DriverInput::Order(None) | DriverInput::NobodyListens => return Some(DriverEnd::NodeGone),
+            // The runner ends before the order to shut down arrives. The remaining runs must still get their grace period.
+            DriverInput::NobodyListens => self.table.events.clear(),
+            DriverInput::Order(None) => return Some(DriverEnd::NodeGone),
             DriverInput::Report(incarnation, report) => self.table.take_report(incarnation, report, &mut self.outbox),
             DriverInput::Prepared(Ok((start, prepared))) => self.table.start(start, prepared, &mut self.outbox),
             DriverInput::Prepared(Err(failure)) => self.table.events.push_back(*failure),
             DriverInput::Reloaded(run, has_files) => self.finish_reload(run, has_files),
             DriverInput::Published => {}
         }
-        if !self.leaving.is_empty() && !self.left && self.table.is_empty() {
+        if self.is_leaving && !self.left && self.table.is_empty() {
             self.left = true;
             self.outbox.push_small(&ToGuard::Leave);
         }
@@ -306,8 +302,8 @@ impl ChildDriver {
             }
             // The runs cannot be handed over at this moment. The dropped reply says so.
             ChildOrder::Freeze(_) => {}
-            ChildOrder::Shutdown { grace, reply } => {
-                self.leaving.push(reply);
+            ChildOrder::Shutdown { grace } => {
+                self.is_leaving = true;
                 self.table.stop_all(grace, &mut self.outbox);
             }
         }

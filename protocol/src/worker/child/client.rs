@@ -338,18 +338,23 @@ impl NodeClient {
             );
             return Err(ErrorKind::Refused.because(text));
         }
-        let (response, answered) = oneshot::channel();
-        // Queue the request for the socket. This fails only if the connection has ended. The request's response channel
-        // is then dropped, so awaiting `answered` below reports the error.
+        let (response, mut answered) = oneshot::channel();
+        // Queue the request for the socket. This fails only if the connection has ended, which the wait below reports.
         _ = self.lines.send(WaitingLine {
             reference,
             bytes,
             response,
         });
-        match answered.await {
-            Ok(Response::Error(error)) => Err(error),
-            Ok(response) => Ok(response),
-            Err(_) => Err(self
+        // A request that is queued while the connection ends may stay in the queue, so its channel would never close.
+        let response = tokio::select! {
+            biased;
+            response = &mut answered => response.ok(),
+            () = self.lines.closed() => answered.try_recv().ok(),
+        };
+        match response {
+            Some(Response::Error(error)) => Err(error),
+            Some(response) => Ok(response),
+            None => Err(self
                 .shared
                 .end
                 .get()

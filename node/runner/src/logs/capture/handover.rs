@@ -54,6 +54,8 @@ impl OutputPause {
     pub async fn save(self, kept: &mut KeptDescriptors) -> Option<SavedOutput> {
         let (reply, paused) = oneshot::channel();
         self.0.send(reply).await.ok()?;
+        // If the reading ends at this moment, the request may stay in the queue until its last sender is gone.
+        drop(self);
         let PausedOutput(Pipes {
             stdout,
             stderr,
