@@ -413,7 +413,7 @@ async fn a_hung_guard_does_not_block_the_shutdown_of_its_node() {
     node.wait_for_line("up").await;
     kill(parent(parent(pid)), "STOP");
     let gone = tokio::time::timeout(LIMIT, node.children.shutdown(Duration::from_millis(100)));
-    gone.await.expect("the node waits for a guard that hangs");
+    gone.await.expect("the node waits for a guard that hangs").unwrap();
     assert!(node.left().is_empty());
 }
 
@@ -429,7 +429,7 @@ async fn an_event_after_the_end_of_the_runner_does_not_turn_a_shutdown_into_a_de
     node.events.close();
     node.start_at("/shop/other", 2, &sh("true"));
     tokio::time::sleep(Duration::from_millis(300)).await;
-    node.children.shutdown(LIMIT).await;
+    node.children.shutdown(LIMIT).await.unwrap();
     assert!(stopped.exists(), "the child was killed without its stop signal");
     assert!(node.left().is_empty());
 }
@@ -978,7 +978,8 @@ impl Node {
     async fn leave(self) {
         tokio::time::timeout(LIMIT, self.children.shutdown(Duration::ZERO))
             .await
-            .expect("all is gone in time");
+            .expect("all is gone in time")
+            .unwrap();
         assert!(self.left().is_empty());
         // A process that another test of this program is just forking has a copy until its exec.
         GuardLock::acquire(self.data.path(), LIMIT).expect("guard and reapers are gone");

@@ -54,7 +54,7 @@ use pando_node_host::disk::Disk;
 use pando_node_host::handover::InheritedDescriptors;
 use pando_node_telemetry::traces::Traces;
 use pando_protocol::ids::NodeName;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 pub use self::board::{RunBoard, RunFigures};
 pub use self::confining::Confining;
@@ -152,7 +152,7 @@ impl ChildOptions {
     }
 }
 
-/// The reason why [`ChildProcesses::launch`] failed.
+/// The reason why [`ChildProcesses::launch`] or [`ChildProcesses::shutdown`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ChildrenError {
     /// The guard could not be started.
@@ -166,6 +166,12 @@ pub enum ChildrenError {
     /// The guard did not answer.
     #[error("the guard ended or did not answer within {0:?} of its start: look for its message on standard error")]
     Silent(Duration),
+    /// The guard was lost during the shutdown, and the processes that it left could not be removed.
+    #[error(
+        "the guard is gone, and its children may still run: look for processes with PANDO_SESSION in their \
+         environment, and kill them before you start this node again"
+    )]
+    Left,
     /// An operation of the runtime or of the operating system failed.
     #[error("cannot {what}")]
     Io {
@@ -187,6 +193,8 @@ pub struct ChildProcesses {
     /// A separate queue for lease renewals and fences, so that they overtake other orders. Behind thousands of starts, a renewal
     /// could wait until the lease has run out.
     renewals: mpsc::UnboundedSender<ChildOrder>,
+    /// Whether the guard and all runs have ended. The channel closes when the task that talks to the guard ends.
+    all_gone: watch::Receiver<bool>,
     board: RunBoard,
     machine: Arc<dyn Machine>,
     /// A guard of release 0.10 starts each program at once.
@@ -204,11 +212,13 @@ impl ChildProcesses {
         let machine = options.machine.clone();
         let has_old_guard = options.confining.has_old_guard;
         let runs = driver::ChildDriver::launch(options, received_orders, received_renewals, events).await?;
-        tokio::spawn(runs.run());
+        let (report_end, all_gone) = watch::channel(false);
+        tokio::spawn(async move { report_end.send(runs.run().await) });
         Ok((
             Self {
                 orders,
                 renewals,
+                all_gone,
                 board,
                 machine,
                 has_old_guard,
@@ -224,17 +234,21 @@ impl ChildProcesses {
 
     /// Stops all runs, each with at most this grace period, and then ends the guard, which reports no death to the
     /// cluster. Returns when the runs and the guard are gone. If that takes much longer than the grace period, this
-    /// kills the guard and all its runs.
-    pub async fn shutdown(&self, grace: Duration) {
+    /// kills the guard and all its runs. It fails if some of their processes may be left.
+    pub async fn shutdown(&self, grace: Duration) -> Result<(), ChildrenError> {
+        // The order has no reply. If it is sent while the queue closes, it may stay there, and the reply would never come.
         self.order(ChildOrder::Shutdown { grace });
-        // The driver closes its queue when the runs and the guard are gone, also if the guard has died. A reply would not
-        // be safe: an order that is sent while the queue closes may stay in it, together with the sender of its reply.
-        let ended = tokio::time::timeout(grace + SHUTDOWN_MARGIN, self.orders.closed());
-        if ended.await.is_err() {
-            tracing::error!("the guard does not exit: killing it and all children on this node");
-            self.order(ChildOrder::KillGuard);
-            self.orders.closed().await;
-        }
+        let mut all_gone = self.all_gone.clone();
+        let mut ended = std::pin::pin!(async { all_gone.wait_for(|gone| *gone).await.is_ok() });
+        let is_clean = match tokio::time::timeout(grace + SHUTDOWN_MARGIN, &mut ended).await {
+            Ok(is_clean) => is_clean,
+            Err(_) => {
+                tracing::error!("the guard does not exit: killing it and all children on this node");
+                self.order(ChildOrder::KillGuard);
+                ended.await
+            }
+        };
+        if is_clean { Ok(()) } else { Err(ChildrenError::Left) }
     }
 }
 

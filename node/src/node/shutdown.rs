@@ -100,15 +100,17 @@ impl StartedNode {
             }
             Ok((None, requested_at)) => {
                 let since = requested_at.unwrap_or_else(Instant::now);
-                children.shutdown(GUARD_LIMIT).await;
+                outcome = children.shutdown(GUARD_LIMIT).await.map_err(anyhow::Error::from);
                 // Only a vote is needed by others.
                 if let Some((voter, freshness)) = voter.as_mut().filter(|voter| voter.control.votes()).zip(freshness) {
-                    outcome = stay(&mut requests, voter, &freshness, since, config.times.lease).await;
+                    outcome = outcome.and(stay(&mut requests, voter, &freshness, since, config.times.lease).await);
                 }
             }
             // While its own voter still runs: it may be the leader.
             Err(error) => {
                 report_loss(&*host, &config, &directory, peers.cluster_id_check().id(), &error).await;
+                // Without this handle, the guard kills the children before the last check of the files, which may be long.
+                drop(children);
                 outcome = Err(error);
             }
         }

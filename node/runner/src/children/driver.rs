@@ -144,18 +144,21 @@ impl ChildDriver {
         }
     }
 
-    /// Runs until the node shuts down or the guard is lost.
-    pub async fn run(mut self) {
+    /// Runs until the node shuts down or the guard is lost. Returns whether all processes are known to be gone.
+    pub async fn run(mut self) -> bool {
         match self.work().await {
             DriverEnd::Goes => {
                 self.guard.ended().await;
-                drop(self.lock.take());
+                true
             }
-            DriverEnd::Frozen(reply) => self.freeze(reply),
+            DriverEnd::Frozen(reply) => {
+                self.freeze(reply);
+                false
+            }
             DriverEnd::GuardGone => self.lose_guard().await,
             // Dropping the driver closes the guard's socket. The guard then kills the children and reports the node as
             // dead.
-            DriverEnd::NodeGone => {}
+            DriverEnd::NodeGone => false,
         }
     }
 
@@ -323,7 +326,8 @@ impl ChildDriver {
         }
     }
 
-    async fn lose_guard(mut self) {
+    /// Returns whether all processes are known to be gone.
+    async fn lose_guard(mut self) -> bool {
         tracing::error!("the guard is gone: its reapers end all children, and this node must exit");
         if let Some(lock) = self.lock.take() {
             self.lock = self.guard.clean_up(lock, self.table.reapers()).await;
@@ -334,6 +338,7 @@ impl ChildDriver {
         let _ = self.events.send(ChildEvent::GuardLost { nothing_left }).await;
         // Hold the lock until this process exits, so that no other node can use the data folder before that.
         std::mem::forget(self.lock);
+        nothing_left
     }
 }
 

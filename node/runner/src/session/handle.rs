@@ -73,11 +73,15 @@ impl RunnerHandle {
     /// Sends a signal to the child at `path`. Fails with [`io::ErrorKind::NotFound`] if that child does not run on this
     /// node.
     pub async fn signal(&self, path: Path, signal: Signal) -> io::Result<Signalled> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, mut answer) = oneshot::channel();
         _ = self.requests.send(SignalRequest { path, signal, reply }).await;
-        answer
-            .await
-            .unwrap_or_else(|_| Err(io::Error::other("the node is stopping")))
+        // A request that is sent while the runner ends may stay in the queue, so its channel would never close.
+        let answer = tokio::select! {
+            biased;
+            answer = &mut answer => answer.ok(),
+            () = self.requests.closed() => answer.try_recv().ok(),
+        };
+        answer.unwrap_or_else(|| Err(io::Error::other("the node is stopping")))
     }
 
     /// A handle without a runner, for tests that send no requests.
