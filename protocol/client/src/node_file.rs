@@ -28,6 +28,11 @@ impl NodeFile {
         let mut is_in_block = false;
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             if line.starts_with("-----BEGIN ") {
+                if is_in_block {
+                    return Err(format!(
+                        "a certificate or key before line {number} has no end: copy the file of `pando setup` again"
+                    ));
+                }
                 blocks.push(String::new());
                 is_in_block = true;
             }
@@ -120,6 +125,7 @@ mod tests {
         let text = file().to_string();
         let refusal = |text: &str| NodeFile::parse(text).err().unwrap();
         assert!(refusal(&text[..text.len() - 20]).contains("copy the file"));
+        assert!(refusal(&text.replacen("-----END X-----", "", 1)).contains("copy the file"));
         assert!(refusal(&format!("LD_PRELOAD=x\n{text}")).starts_with("line 1 is not a setting"));
         assert!(refusal(&format!("PANDO_NODE_LABELS=a=b\n{text}")).contains("a second time"));
     }
