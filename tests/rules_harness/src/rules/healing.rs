@@ -18,6 +18,8 @@ use super::trees::{LABELS, LONGEST_DELAY};
 const WITHIN: Duration = Duration::from_secs(10);
 /// No suspect waits longer for its trial.
 const LONGEST_TRIAL_PAUSE: Duration = Duration::from_secs(300);
+/// An update with the default policy takes 10 s for each process, and gives up on one after five minutes.
+const LONGEST_UPDATE: Duration = Duration::from_secs(400);
 
 /// Every machine comes back with every label; runners and children behave from here on. All have room for all, or `roomy_one` alone: then
 /// what stays together may have to move there as one.
@@ -72,7 +74,16 @@ pub fn heal(sim: &mut Sim, roomy_one: Option<usize>) -> Result<(), String> {
         sim.step(Command::Write(stop))?;
         sim.advance_to(sim.now + WITHIN + LONGEST_DELAY)?;
     }
+    let limit = sim.now + LONGEST_UPDATE;
+    while is_updating(sim) && sim.now < limit && everything_runs_or_waits_for_an_operator(sim).is_err() {
+        sim.advance_to(sim.now + WITHIN + LONGEST_DELAY)?;
+    }
     everything_runs_or_waits_for_an_operator(sim).map_err(|broken| format!("{broken}\n\n{}", picture(&sim.cluster)))
+}
+
+fn is_updating(sim: &Sim) -> bool {
+    let mut rollouts = sim.cluster.rollouts.scopes().values();
+    rollouts.any(|rollout| rollout.halted.is_none())
 }
 
 fn tied(sim: &Sim) -> Vec<Path> {

@@ -452,6 +452,7 @@ fn fits(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node)
             .all(|label| node.labels.contains(label))
         && node.can_enforce(process.spec.needed_abilities())
         && node.too_old_for(&process.spec).is_none()
+        && (!process.spec.awaits_ports || *name == run.node || rival_on(cluster, path, name).is_none())
 }
 
 fn rank(cluster: &Cluster, path: &Path, run: &Run, name: &NodeName, node: &Node) -> ([usize; 5], i64, u32, [usize; 4]) {

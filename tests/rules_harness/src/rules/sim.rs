@@ -79,7 +79,9 @@ impl Sim {
             return Ok(apply(&mut self.cluster, stamp, command));
         }
         let is_due = next_deadline(&self.cluster).is_some_and(|due| due <= self.now);
-        if !is_due {
+        // From version 3 of the rules, only the first of the commands with one time runs the timers.
+        let skips_timers = self.now <= self.cluster.head.now && self.cluster.head.rules >= 3;
+        if !is_due || skips_timers {
             return self.checked(stamp, command);
         }
         // What is due is checked as a step of its own; that it makes no difference is checked too.
